@@ -66,7 +66,7 @@ pub(crate) struct Report {
 pub(crate) struct Judge {
     leader: usize,
     timeout: Duration,
-    workers: Vec<Record>,
+    workers: Vec<WorkerHistory>,
     /// The barrier that most workers have reached, and since when.
     barrier: Option<((u64, u64, Phase), Instant)>,
     /// How long the others may take then.
@@ -76,7 +76,7 @@ pub(crate) struct Judge {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Record {
+struct WorkerHistory {
     /// Since when it has a fault while the job waits.
     suspected: Option<Instant>,
     exclusion: Option<Exclusion>,
@@ -96,7 +96,7 @@ struct Exclusion {
 impl Judge {
     /// `excluded` are the verdicts of the previous leader.
     pub fn new(leader: usize, workers: usize, timeout: Duration, excluded: &[(usize, Fault)], now: Instant) -> Self {
-        let workers = vec![Record::default(); workers];
+        let workers = vec![WorkerHistory::default(); workers];
         let deadline = timeout * DEADLINE_TIMEOUTS;
         let mut judge = Self { leader, timeout, workers, barrier: None, deadline, complete: 0 };
         for (worker, fault) in excluded {

@@ -47,7 +47,7 @@ impl Group {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Record {
+struct VolumeRecord {
     id: u64,
     incarnation: u64,
     group: Option<Group>,
@@ -57,7 +57,7 @@ struct Record {
 #[derive(Debug)]
 pub(crate) struct Volume {
     directory: PathBuf,
-    record: Record,
+    record: VolumeRecord,
     _lock: File,
 }
 
@@ -76,7 +76,9 @@ impl Volume {
         let mut record = match File::open(directory.join(RECORD_FILE)) {
             Ok(file) => serde_json::from_reader(io::BufReader::new(file.take(RECORD_BYTES_MAX)))
                 .map_err(|error| cannot_use(directory, &format!("cannot parse {RECORD_FILE}: {error}")))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Record { id: random()?.max(1), incarnation: 0, group: None },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                VolumeRecord { id: random()?.max(1), incarnation: 0, group: None }
+            }
             Err(error) => return Err(failed(error)),
         };
         record.incarnation = record.incarnation.saturating_add(1);

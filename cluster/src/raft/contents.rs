@@ -37,7 +37,7 @@ pub(crate) struct Contents {
 
 /// A record of the write-ahead log.
 #[derive(Clone, Debug)]
-pub(crate) enum Record {
+pub(crate) enum JournalRecord {
     Vote(Vote),
     Entries(Vec<Entry>),
     /// Removes the entries from this index on.
@@ -70,13 +70,13 @@ impl Contents {
         self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id)
     }
 
-    pub fn apply(&mut self, record: Record) {
+    pub fn apply(&mut self, record: JournalRecord) {
         match record {
-            Record::Vote(vote) => self.vote = Some(vote),
-            Record::Entries(entries) => self.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
-            Record::Truncate(from) => drop(self.entries.split_off(&from)),
-            Record::Snapshot(snapshot) => self.snapshot = Some(snapshot),
-            Record::Base(contents) => *self = contents,
+            JournalRecord::Vote(vote) => self.vote = Some(vote),
+            JournalRecord::Entries(entries) => self.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
+            JournalRecord::Truncate(from) => drop(self.entries.split_off(&from)),
+            JournalRecord::Snapshot(snapshot) => self.snapshot = Some(snapshot),
+            JournalRecord::Base(contents) => *self = contents,
         }
 
         let last = [self.last_id(), self.snapshot_id()].into_iter().flatten().map(|id| id.index.saturating_add(1)).max();
@@ -89,7 +89,7 @@ impl Contents {
     }
 }
 
-impl Record {
+impl JournalRecord {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         let head = match self {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tiderace_storage::{Device, Wal, WalEntry, WalError, WalOptions};
 
-use super::contents::{Contents, Record};
+use super::contents::{Contents, JournalRecord};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -44,9 +44,9 @@ impl<D: Device> Journal<D> {
             bytes.extend_from_slice(chunk);
 
             if let Some(bytes) = partial.take_if(|_| flags & LAST != 0) {
-                match Record::decode(bytes.into()) {
+                match JournalRecord::decode(bytes.into()) {
                     Ok(record) => {
-                        has_base |= matches!(record, Record::Base(_));
+                        has_base |= matches!(record, JournalRecord::Base(_));
                         contents.apply(record);
                     }
                     Err(error) => malformed = Some(error),
@@ -66,7 +66,7 @@ impl<D: Device> Journal<D> {
     }
 
     /// Appends a record. It is durable after the next [`Self::sync`].
-    pub fn append(&mut self, record: &Record) -> Result<(), WalError> {
+    pub fn append(&mut self, record: &JournalRecord) -> Result<(), WalError> {
         let start = self.wal.tail();
         let bytes = record.encode();
         let count = bytes.len().div_ceil(CHUNK_BYTES);
@@ -78,7 +78,7 @@ impl<D: Device> Journal<D> {
             }
         }
 
-        if matches!(record, Record::Base(_)) {
+        if matches!(record, JournalRecord::Base(_)) {
             self.sync()?;
             self.wal.truncate_before(start)?;
             while !self.wal.is_idle() {

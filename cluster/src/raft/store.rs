@@ -11,7 +11,7 @@ use openraft::{LogIdOptionExt, LogState, RaftLogReader};
 use tiderace_storage::Device;
 use tokio::sync::oneshot;
 
-use super::contents::{Contents, Progress, Record, payload_bytes};
+use super::contents::{Contents, JournalRecord, Progress, payload_bytes};
 use super::journal::Journal;
 use super::{Entry, LogId, Snapshot, Types, Vote};
 use crate::lock;
@@ -24,7 +24,7 @@ const GROUP_RECORDS_MAX: usize = 256;
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 struct Write {
-    record: Record,
+    record: JournalRecord,
     /// The log's progress with this record.
     progress: Progress,
     done: Done,
@@ -49,11 +49,11 @@ impl Store {
     pub fn open(device: impl Device + Send + 'static, salt: u64, first: Option<Entry>) -> io::Result<Self> {
         let (mut journal, mut contents) = Journal::open(device, salt)?;
         if contents.progress.entries == 0 {
-            contents.apply(Record::Entries(first.into_iter().collect()));
+            contents.apply(JournalRecord::Entries(first.into_iter().collect()));
         }
 
         // What a killed process wrote may not have been synced, but Raft will take it as durable.
-        journal.append(&Record::Base(contents.clone())).map_err(io::Error::other)?;
+        journal.append(&JournalRecord::Base(contents.clone())).map_err(io::Error::other)?;
         let durable = Arc::new(Mutex::new(contents.progress));
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::Builder::new().name("raft-log".to_owned()).spawn({
@@ -94,13 +94,13 @@ impl Store {
     pub async fn save_snapshot(&self, snapshot: Snapshot) -> io::Result<()> {
         self.write(|contents| {
             let newer = contents.snapshot.clone().filter(|known| known.meta.last_log_id > snapshot.meta.last_log_id);
-            Record::Snapshot(newer.unwrap_or(snapshot))
+            JournalRecord::Snapshot(newer.unwrap_or(snapshot))
         })
         .await
     }
 
     /// Applies a record in memory at once; `done` is called when it is durable.
-    fn submit(&self, record: impl FnOnce(&Contents) -> Record, done: Done) -> io::Result<()> {
+    fn submit(&self, record: impl FnOnce(&Contents) -> JournalRecord, done: Done) -> io::Result<()> {
         let inner = &mut *lock(&self.inner);
         let (sender, _) = inner.writer.as_ref().ok_or_else(closed)?;
         let record = record(&inner.contents);
@@ -108,7 +108,7 @@ impl Store {
         sender.send(Write { record, progress: inner.contents.progress, done }).map_err(|_| closed())
     }
 
-    async fn write(&self, record: impl FnOnce(&Contents) -> Record) -> io::Result<()> {
+    async fn write(&self, record: impl FnOnce(&Contents) -> JournalRecord) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.submit(record, Box::new(move |result| drop(sender.send(result))))?;
         receiver.await.map_err(|_| closed())?
@@ -178,7 +178,7 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.write(|_| Record::Vote(*vote)).await
+        self.write(|_| JournalRecord::Vote(*vote)).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -186,11 +186,11 @@ impl RaftLogStorage<Types> for Store {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        self.submit(|_| Record::Entries(entries.into_iter().collect()), Box::new(|result| callback.io_completed(result)))
+        self.submit(|_| JournalRecord::Entries(entries.into_iter().collect()), Box::new(|result| callback.io_completed(result)))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.write(|_| Record::Truncate(last.next_index())).await
+        self.write(|_| JournalRecord::Truncate(last.next_index())).await
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
@@ -198,7 +198,7 @@ impl RaftLogStorage<Types> for Store {
             let mut rest = contents.clone();
             rest.entries = rest.entries.split_off(&(last.index + 1));
             rest.purged = rest.purged.max(Some(last));
-            Record::Base(rest)
+            JournalRecord::Base(rest)
         })
         .await
     }

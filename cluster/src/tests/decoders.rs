@@ -8,7 +8,7 @@ use super::harness::{PATIENCE, block_on, steps};
 use super::store::{entry, history, id, snapshot};
 use crate::greeting::{self, Answer, Identity};
 use crate::links::frame;
-use crate::raft::contents::Record;
+use crate::raft::contents::JournalRecord;
 use crate::raft::message::Request;
 use crate::raft::{Vote, codec};
 
@@ -44,9 +44,9 @@ fn proposals() -> Vec<Proposal> {
 
 #[test]
 fn records() {
-    for valid in history(8).iter().map(Record::encode) {
-        assert_eq!(Record::decode(valid.clone()).unwrap().encode(), valid);
-        assert!(mutations(&valid).filter(|bytes| Record::decode(bytes.clone()).is_err()).count() > 0);
+    for valid in history(8).iter().map(JournalRecord::encode) {
+        assert_eq!(JournalRecord::decode(valid.clone()).unwrap().encode(), valid);
+        assert!(mutations(&valid).filter(|bytes| JournalRecord::decode(bytes.clone()).is_err()).count() > 0);
     }
 }
 

@@ -12,7 +12,7 @@ use tiderace_storage::{Device, DeviceOp, Done, Fault, SimDevice};
 use super::harness::block_on;
 use crate::error::Failure;
 use crate::log::ReplicatedLog;
-use crate::raft::contents::{Contents, Record};
+use crate::raft::contents::{Contents, JournalRecord};
 use crate::raft::journal::Journal;
 use crate::raft::machine::Machine;
 use crate::raft::{Encoded, Entry, LogId, Snapshot, Store, Types, Vote, first_entry};
@@ -46,26 +46,26 @@ pub fn snapshot(last: LogId) -> Snapshot {
 }
 
 /// Records of every kind. With large entries they span chunks and segments.
-pub fn history(bytes: usize) -> Vec<Record> {
+pub fn history(bytes: usize) -> Vec<JournalRecord> {
     let mut records = vec![
-        Record::Entries(vec![first_entry(7)]),
-        Record::Vote(Vote::new_committed(1, 1)),
-        Record::Entries(vec![entry(1, 1, 10), entry(1, 2, 2 * bytes)]),
-        Record::Entries(vec![entry(1, 3, bytes), entry(1, 4, 0), entry(1, 5, 1)]),
-        Record::Vote(Vote::new(2, 1)),
-        Record::Truncate(3),
-        Record::Entries(vec![entry(2, 3, bytes)]),
-        Record::Snapshot(snapshot(id(1, 2))),
+        JournalRecord::Entries(vec![first_entry(7)]),
+        JournalRecord::Vote(Vote::new_committed(1, 1)),
+        JournalRecord::Entries(vec![entry(1, 1, 10), entry(1, 2, 2 * bytes)]),
+        JournalRecord::Entries(vec![entry(1, 3, bytes), entry(1, 4, 0), entry(1, 5, 1)]),
+        JournalRecord::Vote(Vote::new(2, 1)),
+        JournalRecord::Truncate(3),
+        JournalRecord::Entries(vec![entry(2, 3, bytes)]),
+        JournalRecord::Snapshot(snapshot(id(1, 2))),
     ];
 
     let mut base = after(&records);
     base.entries = base.entries.split_off(&3);
     base.purged = Some(id(1, 2));
-    records.extend([Record::Base(base), Record::Entries(vec![entry(2, 4, 10)])]);
+    records.extend([JournalRecord::Base(base), JournalRecord::Entries(vec![entry(2, 4, 10)])]);
     records
 }
 
-fn after(records: &[Record]) -> Contents {
+fn after(records: &[JournalRecord]) -> Contents {
     let mut contents = Contents::default();
     for record in records {
         contents.apply(record.clone());
@@ -92,7 +92,7 @@ fn a_power_loss_at_any_operation_keeps_what_was_synced() {
         assert!(possible.any(|expected| is_same(&expected, &found)), "operation {operation}, after {synced} records");
 
         // A torn record doesn't spoil the next one.
-        reopened.append(&Record::Vote(Vote::new(9, 0))).and_then(|()| reopened.sync()).unwrap();
+        reopened.append(&JournalRecord::Vote(Vote::new(9, 0))).and_then(|()| reopened.sync()).unwrap();
         let (_, mut again) = Journal::open(reopened.device().crash(operation), 3).unwrap();
         assert_eq!(again.vote, Some(Vote::new(9, 0)));
         again.vote = found.vote;
@@ -109,10 +109,10 @@ fn a_power_loss_at_any_operation_keeps_what_was_synced() {
 fn purged_entries_leave_the_disk() {
     let (mut journal, mut contents) = Journal::open(SimDevice::new(1), 1).unwrap();
     for index in 0..100 {
-        journal.append(&Record::Entries(vec![entry(1, index, 200_000)])).unwrap();
+        journal.append(&JournalRecord::Entries(vec![entry(1, index, 200_000)])).unwrap();
         if index % 5 == 4 {
             contents.purged = Some(id(1, index));
-            journal.append(&Record::Base(contents.clone())).unwrap();
+            journal.append(&JournalRecord::Base(contents.clone())).unwrap();
             let Ok(Done::Files(files)) = journal.device().execute(DeviceOp::List) else { panic!("cannot list the files") };
             assert!(files.iter().map(|(_, bytes)| bytes).sum::<u64>() <= 2 << 20, "{files:?}");
         }

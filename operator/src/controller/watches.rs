@@ -67,7 +67,7 @@ impl Backoff for WatchBackoff {
 
 /// The role of an object in its job.
 #[derive(Clone, Copy, Debug)]
-enum Part {
+enum ObjectRole {
     /// Runs the job, stores its data or checks its plan.
     Workload,
     /// It is written once and stays as it is.
@@ -114,13 +114,13 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         .with_config(Config::default().debounce(DEBOUNCE).concurrency(PASSES_MAX))
         .graceful_shutdown_on(stop.cancelled_owned());
     controller = controller
-        .watches_stream(changes::<StatefulSet>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
-    controller =
-        controller.watches_stream(changes::<Pod>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
-    controller =
-        controller.watches_stream(changes::<Job>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
-    controller =
-        controller.watches_stream(changes::<Service>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
+        .watches_stream(changes::<StatefulSet>(&client, namespace.as_deref()), job_of(&resource, &context, ObjectRole::Workload));
+    controller = controller
+        .watches_stream(changes::<Pod>(&client, namespace.as_deref()), job_of(&resource, &context, ObjectRole::Workload));
+    controller = controller
+        .watches_stream(changes::<Job>(&client, namespace.as_deref()), job_of(&resource, &context, ObjectRole::Workload));
+    controller = controller
+        .watches_stream(changes::<Service>(&client, namespace.as_deref()), job_of(&resource, &context, ObjectRole::Setting));
 
     controller = controller.watches_stream(
         without_errors(watch_all::<ConfigMap>(&client, namespace.as_deref(), paged())),
@@ -131,10 +131,12 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
 
     controller = controller.watches_stream(
         changes::<PersistentVolumeClaim>(&client, namespace.as_deref()),
-        job_of(&resource, &context, Part::Workload),
+        job_of(&resource, &context, ObjectRole::Workload),
     );
-    controller = controller
-        .watches_stream(changes::<StreamingSnapshot>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
+    controller = controller.watches_stream(
+        changes::<StreamingSnapshot>(&client, namespace.as_deref()),
+        job_of(&resource, &context, ObjectRole::Workload),
+    );
 
     // Watch the job's otherwise static objects, so that an external deletion is repaired at once.
     controller = controller.watches_stream(
@@ -144,13 +146,17 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         }),
     );
 
-    controller = controller
-        .watches_stream(changes::<ServiceAccount>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
-    controller = controller
-        .watches_stream(changes::<NetworkPolicy>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
+    controller = controller.watches_stream(
+        changes::<ServiceAccount>(&client, namespace.as_deref()),
+        job_of(&resource, &context, ObjectRole::Setting),
+    );
+    controller = controller.watches_stream(
+        changes::<NetworkPolicy>(&client, namespace.as_deref()),
+        job_of(&resource, &context, ObjectRole::Setting),
+    );
     controller = controller.watches_stream(
         changes::<PodDisruptionBudget>(&client, namespace.as_deref()),
-        job_of(&resource, &context, Part::Setting),
+        job_of(&resource, &context, ObjectRole::Setting),
     );
 
     controller = controller.watches_stream_with(
@@ -305,7 +311,7 @@ pub(crate) fn without_errors<T: Send + 'static>(
 fn job_of<K>(
     resource: &ApiResource,
     context: &Arc<Context>,
-    part: Part,
+    part: ObjectRole,
 ) -> impl Fn(PartialObjectMeta<K>) -> Option<ObjectRef<DynamicObject>> + Send + Sync + use<K>
 where
     K: kube::Resource<DynamicType = ()> + 'static,
@@ -327,7 +333,7 @@ fn jobs_of_input<K>(
     move |object| {
         let metadata = &object.metadata;
         if metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY_LABEL)).is_some_and(|by| by == FIELD_MANAGER) {
-            return owner(metadata, &resource, &context, Part::Setting).into_iter().collect();
+            return owner(metadata, &resource, &context, ObjectRole::Setting).into_iter().collect();
         }
         let namespace = metadata.namespace.as_deref().unwrap_or_default();
         let name = metadata.name.as_deref().unwrap_or_default();
@@ -341,17 +347,17 @@ fn job_of_object(
     resource: ApiResource,
     context: Arc<Context>,
 ) -> impl Fn(PartialObjectMeta<DynamicObject>) -> Option<ObjectRef<DynamicObject>> + Send + Sync {
-    move |object| owner(&object.metadata, &resource, &context, Part::Setting)
+    move |object| owner(&object.metadata, &resource, &context, ObjectRole::Setting)
 }
 
-fn owner(metadata: &ObjectMeta, resource: &ApiResource, context: &Context, part: Part) -> Option<ObjectRef<DynamicObject>> {
+fn owner(metadata: &ObjectMeta, resource: &ApiResource, context: &Context, part: ObjectRole) -> Option<ObjectRef<DynamicObject>> {
     let labels = metadata.labels.as_ref()?;
     let name = labels.get(JOB_LABEL).or_else(|| labels.get(CHECK_LABEL))?.clone();
     let namespace = metadata.namespace.as_deref()?;
     let key = (namespace.to_owned(), name.clone());
     match part {
-        Part::Workload => context.cache.watches.mark_changed(key),
-        Part::Setting => context.cache.watches.mark_setting_changed(key),
+        ObjectRole::Workload => context.cache.watches.mark_changed(key),
+        ObjectRole::Setting => context.cache.watches.mark_setting_changed(key),
     }
 
     Some(ObjectRef::new_with(&name, resource.clone()).within(namespace))

@@ -70,7 +70,7 @@ pub(super) struct Facts {
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum SnapshotStep {
     /// Add the finalizer and the job's label.
     Hold,
     /// Write this [`Location`] to its annotation.
@@ -96,18 +96,18 @@ pub(super) enum Step {
 }
 
 /// Decides the next step.
-pub(super) fn decide(snapshot: &StreamingSnapshot, facts: &Facts, now: Timestamp) -> Step {
+pub(super) fn decide(snapshot: &StreamingSnapshot, facts: &Facts, now: Timestamp) -> SnapshotStep {
     let status = snapshot.status.clone().unwrap_or_default();
     let job = facts.job.as_ref().filter(|job| is_of(snapshot, &job.uid));
     let decider = Decider { snapshot, facts, job, status, now };
 
     let is_held = snapshot.finalizers().iter().any(|finalizer| finalizer == FINALIZER);
     match (&snapshot.metadata.deletion_timestamp, is_held) {
-        (Some(_), false) => Step::Wait(None),
+        (Some(_), false) => SnapshotStep::Wait(None),
         (Some(deleted_at), true) => decider.delete(deleted_at.0),
-        (None, false) => Step::Hold,
+        (None, false) => SnapshotStep::Hold,
         (None, true) => match (location::update(snapshot), phase_of(snapshot)) {
-            (Some(text), _) => Step::Annotate(text),
+            (Some(text), _) => SnapshotStep::Annotate(text),
             (None, SnapshotPhase::Pending) => match location::recorded(snapshot) {
                 Some(location) => decider.recover(location),
                 None => decider.begin(),
@@ -130,7 +130,7 @@ struct Decider<'a> {
 
 impl Decider<'_> {
     /// Gives an object that has lost its status that of its annotation.
-    fn recover(mut self, location: Location) -> Step {
+    fn recover(mut self, location: Location) -> SnapshotStep {
         let mut status = match location.status {
             Some(saved) => {
                 let message = saved_text(&saved);
@@ -147,10 +147,10 @@ impl Decider<'_> {
             }
         };
         status.holds_pin = false;
-        Step::Record(status)
+        SnapshotStep::Record(status)
     }
 
-    fn begin(mut self) -> Step {
+    fn begin(mut self) -> SnapshotStep {
         let spec = &self.snapshot.spec;
         let name = &self.snapshot.spec.job_ref.name;
         let Some(job) = self.job else {
@@ -180,10 +180,10 @@ impl Decider<'_> {
         self.status.source = Some(source);
         self.status.copied_by = Some(job.image.clone());
         self.status.holds_pin = true;
-        Step::Begin(self.enter(SnapshotPhase::Taking, "Taking", "waiting for a checkpoint".to_owned()))
+        SnapshotStep::Begin(self.enter(SnapshotPhase::Taking, "Taking", "waiting for a checkpoint".to_owned()))
     }
 
-    fn take(mut self) -> Step {
+    fn take(mut self) -> SnapshotStep {
         let Some(job) = self.job else { return self.job_deleted() };
         if let Some(obstacle) = &job.obstacle {
             return self.wait("JobNotRunning", format!("waiting for the job: {obstacle}"));
@@ -191,7 +191,7 @@ impl Decider<'_> {
 
         let may_request = self.may_request(job);
         let reply = match &self.facts.answer {
-            None => return if may_request { Step::Take } else { Step::Read },
+            None => return if may_request { SnapshotStep::Take } else { SnapshotStep::Read },
             Some(Answer::Reply(reply)) => reply,
             Some(Answer::Unavailable(why)) => return self.wait("WorkerUnavailable", format!("waiting for worker 0: {why}")),
             Some(Answer::Refused(why)) => return self.fail("Refused", format!("the worker refused the snapshot: {why}")),
@@ -215,7 +215,7 @@ impl Decider<'_> {
                 self.status.checkpoint = reply.checkpoint;
                 self.status.bytes = reply.bytes;
                 self.status.claim_name = Some(claim);
-                Step::Record(self.enter(SnapshotPhase::Copying, "Copying", message))
+                SnapshotStep::Record(self.enter(SnapshotPhase::Copying, "Copying", message))
             }
             _ => self.wait("Taking", reply.message.clone().unwrap_or_else(|| "waiting for a checkpoint".to_owned())),
         }
@@ -227,9 +227,9 @@ impl Decider<'_> {
         pin_of(self.snapshot).is_some() || self.status.source.as_ref().is_some_and(is_same)
     }
 
-    fn copy(self) -> Step {
+    fn copy(self) -> SnapshotStep {
         let problem = match &self.facts.copy {
-            None => return Step::Copy,
+            None => return SnapshotStep::Copy,
             Some(Helper::Succeeded(message)) => return self.complete(serde_json::from_str(message).ok().as_ref()),
             Some(Helper::Failed(why)) => {
                 return self.fail("CopyFailed", format!("cannot copy the snapshot to its volume: {why}"));
@@ -240,7 +240,7 @@ impl Decider<'_> {
 
         // A worker that restarted serves the pin only after it is asked again.
         if self.facts.answer.is_none() && job.obstacle.is_none() && self.may_request(job) {
-            return Step::Take;
+            return SnapshotStep::Take;
         }
 
         let message = copying(self.status.claim_name.as_deref().unwrap_or_default());
@@ -248,24 +248,24 @@ impl Decider<'_> {
         self.wait("Copying", problem.map_or_else(|| message.clone(), |problem| format!("{message}: {problem}")))
     }
 
-    fn release(mut self) -> Step {
+    fn release(mut self) -> SnapshotStep {
         // The pin may be the only copy of the state from before an upgrade.
         if phase_of(self.snapshot) == SnapshotPhase::Failed && pin_of(self.snapshot).is_some() {
-            return Step::Wait(None);
+            return SnapshotStep::Wait(None);
         }
 
         match (self.status.holds_pin, self.facts.is_released) {
-            (false, _) => Step::Wait(None),
-            (true, None) => Step::Release,
+            (false, _) => SnapshotStep::Wait(None),
+            (true, None) => SnapshotStep::Release,
             (true, Some(false)) => self.poll(self.status.completed_at.as_ref().map_or(self.now, |at| at.0)),
             (true, Some(true)) => {
                 self.status.holds_pin = false;
-                Step::Record(self.status)
+                SnapshotStep::Record(self.status)
             }
         }
     }
 
-    fn delete(self, deleted_at: Timestamp) -> Step {
+    fn delete(self, deleted_at: Timestamp) -> SnapshotStep {
         let waited = self.now.duration_since(deleted_at);
         let is_expired = self.snapshot.annotations().contains_key(object::EXPIRED_ANNOTATION);
         let is_kept = self.snapshot.spec.deletion_policy == Some(DeletionPolicy::Retain) && !is_expired
@@ -274,11 +274,11 @@ impl Decider<'_> {
             if self.status.uri.is_none() || waited < RESTORE_TIME_MAX {
                 return self.wait_to_delete(deleted_at, format!("waiting for the job {job} to finish restoring the snapshot"));
             }
-            return Step::LetGo { kept: (!is_kept).then(|| format!("the job {job} is still restoring it")) };
+            return SnapshotStep::LetGo { kept: (!is_kept).then(|| format!("the job {job} is still restoring it")) };
         }
 
         match self.facts.is_released {
-            None if self.status.holds_pin => return Step::Release,
+            None if self.status.holds_pin => return SnapshotStep::Release,
             Some(false) if waited < RELEASE_TIME_MAX => {
                 return self.wait_to_delete(deleted_at, "waiting for the workers to release the checkpoint".to_owned());
             }
@@ -286,39 +286,41 @@ impl Decider<'_> {
         }
 
         // A volume is owned by the snapshot, so Kubernetes deletes it.
-        let Some(uri) = self.status.uri.clone().filter(|_| !is_kept) else { return Step::LetGo { kept: None } };
+        let Some(uri) = self.status.uri.clone().filter(|_| !is_kept) else { return SnapshotStep::LetGo { kept: None } };
         if location::is_recreated(self.snapshot) {
-            return Step::LetGo { kept: Some("this object was recreated, and the original may still need the files".to_owned()) };
+            return SnapshotStep::LetGo {
+                kept: Some("this object was recreated, and the original may still need the files".to_owned()),
+            };
         }
 
         match &self.facts.disposal {
-            None => Step::Dispose,
-            Some(Helper::Succeeded(_)) => Step::LetGo { kept: None },
-            Some(Helper::Failed(why)) => Step::LetGo { kept: Some(why.clone()) },
+            None => SnapshotStep::Dispose,
+            Some(Helper::Succeeded(_)) => SnapshotStep::LetGo { kept: None },
+            Some(Helper::Failed(why)) => SnapshotStep::LetGo { kept: Some(why.clone()) },
             Some(Helper::Running(None)) => self.wait_to_delete(deleted_at, format!("deleting {uri}")),
             Some(Helper::Running(Some(problem))) => self.wait_to_delete(deleted_at, format!("deleting {uri}: {problem}")),
         }
     }
 
-    fn complete(mut self, reply: Option<&SnapshotReply>) -> Step {
+    fn complete(mut self, reply: Option<&SnapshotReply>) -> SnapshotStep {
         self.status.checkpoint = reply.and_then(|reply| reply.checkpoint).or(self.status.checkpoint);
         self.status.bytes = reply.and_then(|reply| reply.bytes).or(self.status.bytes);
         let message = saved_text(&self.status);
-        Step::Record(self.enter(SnapshotPhase::Complete, "Saved", message))
+        SnapshotStep::Record(self.enter(SnapshotPhase::Complete, "Saved", message))
     }
 
-    fn fail(self, reason: &'static str, message: String) -> Step {
-        Step::Record(self.enter(SnapshotPhase::Failed, reason, message))
+    fn fail(self, reason: &'static str, message: String) -> SnapshotStep {
+        SnapshotStep::Record(self.enter(SnapshotPhase::Failed, reason, message))
     }
 
-    fn job_deleted(self) -> Step {
+    fn job_deleted(self) -> SnapshotStep {
         let message = format!("the job {} was deleted before the snapshot was complete", self.snapshot.spec.job_ref.name);
         self.fail("JobDeleted", message)
     }
 
     /// Stays in the current phase, until the deadline. It is checked last, so that finished work counts after an outage of the
     /// operator.
-    fn wait(self, reason: &'static str, message: String) -> Step {
+    fn wait(self, reason: &'static str, message: String) -> SnapshotStep {
         let since = self.status.started_at.as_ref().map_or(self.now, |at| at.0);
         let seconds = self.snapshot.spec.deadline_seconds();
         if self.now.duration_since(since) >= SignedDuration::from_secs(seconds.into()) {
@@ -328,10 +330,10 @@ impl Decider<'_> {
         let snapshot = self.snapshot;
         let poll = self.poll(since);
         let status = self.enter(phase_of(snapshot), reason, message);
-        if snapshot.status.as_ref() == Some(&status) { poll } else { Step::Record(status) }
+        if snapshot.status.as_ref() == Some(&status) { poll } else { SnapshotStep::Record(status) }
     }
 
-    fn wait_to_delete(mut self, deleted_at: Timestamp, message: String) -> Step {
+    fn wait_to_delete(mut self, deleted_at: Timestamp, message: String) -> SnapshotStep {
         let wanted = WantedCondition { kind: "Reconciling", status: "True", reason: "Deleting", message };
         let mut conditions = transition(&self.status.conditions, vec![wanted], self.generation(), self.now);
         conditions.splice(..0, find(&self.status.conditions, "Complete").cloned());
@@ -339,11 +341,11 @@ impl Decider<'_> {
             return self.poll(deleted_at);
         }
         self.status.conditions = conditions;
-        Step::Record(self.status)
+        SnapshotStep::Record(self.status)
     }
 
-    fn poll(&self, since: Timestamp) -> Step {
-        Step::Wait(Some((self.now.duration_since(since).unsigned_abs() / 10).clamp(POLL.0, POLL.1)))
+    fn poll(&self, since: Timestamp) -> SnapshotStep {
+        SnapshotStep::Wait(Some((self.now.duration_since(since).unsigned_abs() / 10).clamp(POLL.0, POLL.1)))
     }
 
     fn generation(&self) -> i64 {

@@ -13,7 +13,7 @@ use serde_json::json;
 use tiderace_crds::admin::snapshots::SnapshotRequest;
 use tiderace_crds::v1alpha1::{Manifest, Phase, SnapshotPhase, StreamingJobStatus, StreamingSnapshot, StreamingSnapshotStatus};
 
-use super::decide::{Answer, Facts, JobFacts, Step, decide};
+use super::decide::{Answer, Facts, JobFacts, SnapshotStep, decide};
 use super::location;
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
@@ -63,25 +63,25 @@ async fn run(context: &Context, namespace: &str, name: &str) -> Result<Option<Du
 
     for _ in 0..STEPS_MAX {
         let step = decide(&pass.snapshot, &pass.facts, now);
-        if !matches!(step, Step::Wait(_)) {
+        if !matches!(step, SnapshotStep::Wait(_)) {
             ensure_leading(context)?;
         }
 
         match step {
-            Step::Wait(wait) => return Ok(wait),
-            Step::LetGo { kept } => return pass.let_go(kept).await.map(|()| None),
-            Step::Hold => pass.hold().await?,
-            Step::Annotate(text) => pass.patch_metadata(json!({"annotations": {(location::ANNOTATION): text}})).await?,
-            Step::Begin(status) => {
+            SnapshotStep::Wait(wait) => return Ok(wait),
+            SnapshotStep::LetGo { kept } => return pass.let_go(kept).await.map(|()| None),
+            SnapshotStep::Hold => pass.hold().await?,
+            SnapshotStep::Annotate(text) => pass.patch_metadata(json!({"annotations": {(location::ANNOTATION): text}})).await?,
+            SnapshotStep::Begin(status) => {
                 pass.keep_manifest(&status).await?;
                 pass.record(&status).await?;
             }
-            Step::Record(status) => pass.record(&status).await?,
-            Step::Take => pass.facts.answer = Some(pass.take().await),
-            Step::Read => pass.facts.answer = Some(pass.call(SnapshotCall::Read(&pin_name_of(&pass.snapshot))).await),
-            Step::Copy => pass.facts.copy = Some(unless_rejected(pass.copy().await, |why| Helper::Running(Some(why)))?),
-            Step::Release => pass.facts.is_released = Some(pass.release().await?),
-            Step::Dispose => pass.facts.disposal = Some(unless_rejected(pass.dispose().await, Helper::Failed)?),
+            SnapshotStep::Record(status) => pass.record(&status).await?,
+            SnapshotStep::Take => pass.facts.answer = Some(pass.take().await),
+            SnapshotStep::Read => pass.facts.answer = Some(pass.call(SnapshotCall::Read(&pin_name_of(&pass.snapshot))).await),
+            SnapshotStep::Copy => pass.facts.copy = Some(unless_rejected(pass.copy().await, |why| Helper::Running(Some(why)))?),
+            SnapshotStep::Release => pass.facts.is_released = Some(pass.release().await?),
+            SnapshotStep::Dispose => pass.facts.disposal = Some(unless_rejected(pass.dispose().await, Helper::Failed)?),
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use tiderace_base::error::{Code, Diagnostic};
 
 use super::link::{Link, Outcome, Trouble};
-use super::message::{Batch, Operation, Record};
+use super::message::{Batch, CopyRecord, Operation};
 use super::register::{self, Finding, Survey};
 use super::tree::{Digests, Kind, Layout, fingerprint};
 use super::upload::Upload;
@@ -26,7 +26,7 @@ pub(super) enum Own {
 
 /// A seat that this worker may run. It is in use until [`Copies::end_use`](super::Copies::end_use).
 pub(super) struct Claimed {
-    pub record: Record,
+    pub record: CopyRecord,
     pub layout: Layout,
     pub digests: Digests,
 }
@@ -94,7 +94,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     current.retain(|_| settings.wanted > 1);
     current.insert(holder);
 
-    let record = Record {
+    let record = CopyRecord {
         generation: link.generation,
         revision: 0,
         start: settings.start.clone(),

@@ -18,7 +18,7 @@ use tiderace_runtime::runtime::{CopyScope, Standbys};
 use super::claim::{self, Claimed, Own};
 use super::integrity::{LogLengths, examine};
 use super::link::{Link, Outcome, POLL_INTERVAL, Transport, Trouble};
-use super::message::{Batch, CONTENT_BYTES_MAX, Operation, Position, Record};
+use super::message::{Batch, CONTENT_BYTES_MAX, CopyRecord, Operation, Position};
 use super::repair::{self, Repairs};
 use super::store::unusable;
 use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint};
@@ -61,7 +61,7 @@ pub(super) struct Holder {
 
 #[derive(Debug)]
 pub(super) struct State {
-    pub record: Record,
+    pub record: CopyRecord,
     /// A majority has the record, and it names these standbys.
     pub is_recorded: bool,
     /// Each with what it has, if that is known.

@@ -15,7 +15,7 @@ pub(super) type Position = (u64, u64);
 
 /// Who has a seat's state. The newest record that a majority has stored counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct CopyRecord {
     /// Grows with each claim.
     pub generation: u64,
     /// Grows with each record of that claim.
@@ -42,7 +42,7 @@ pub(super) struct Standing {
     /// It refuses all earlier generations.
     pub promised: u64,
     /// `None` on a volume that is new, and may have forgotten a promise.
-    pub record: Option<Record>,
+    pub record: Option<CopyRecord>,
     /// `None` unless its copy is whole.
     pub position: Option<Position>,
     /// The file that keeps the copy of an earlier holder from being whole.
@@ -71,7 +71,7 @@ pub(super) enum Operation {
     Promise,
     /// A volume without a record stores one only if it `enrolls`.
     Write {
-        record: Record,
+        record: CopyRecord,
         enrolls: bool,
     },
     /// Asks for the files of a copy. Its metadata alone may be listed and fetched while it is in use.

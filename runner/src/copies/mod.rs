@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! run ─▶ Holder ── new files, writes to logs ──▶ standbys ─┐
-//!          ├─ repair: adds and replaces standbys           ├─▶ Copies: a Replica and a Record for each seat
+//!          ├─ repair: adds and replaces standbys           ├─▶ Copies: a Replica and a CopyRecord for each seat
 //!          └─ who has a current copy ──▶ a majority ───────┘
 //! claim: a majority's promise ─▶ fetch what is missing from a current copy ─▶ Holder
 //! ```

@@ -1,4 +1,4 @@
-//! Reads and writes a seat's [`Record`] on a majority of the workers, as in Paxos. It outlasts Raft groups and deploy epochs.
+//! Reads and writes a seat's [`CopyRecord`] on a majority of the workers, as in Paxos. It outlasts Raft groups and deploy epochs.
 //!
 //! A volume without a record may have been emptied, and so have forgotten a promise. It counts again only after a holder that
 //! enough others still accept has enrolled it.
@@ -9,7 +9,7 @@ use tiderace_cluster::VOTERS_MAX;
 use tiderace_protocol::WORKERS_MAX;
 
 use super::link::{Link, Outcome};
-use super::message::{Operation, Record, Reply, Standing};
+use super::message::{CopyRecord, Operation, Reply, Standing};
 
 /// What the workers that have answered know of a seat.
 pub(super) struct Survey {
@@ -26,7 +26,7 @@ pub(super) enum Finding<'a> {
     Unknown,
     /// The seat has never had copies.
     New,
-    Known(&'a Record),
+    Known(&'a CopyRecord),
     /// Too many volumes are empty to tell which copy is current.
     Forgotten,
 }
@@ -94,26 +94,26 @@ impl Survey {
         (0..self.asked).filter(|worker| self.lacks(*worker)).collect()
     }
 
-    fn newest(&self) -> Option<&Record> {
+    fn newest(&self) -> Option<&CopyRecord> {
         self.answers
             .values()
             .filter_map(|standing| standing.record.as_ref())
             .max_by_key(|record| (record.generation, record.revision))
     }
 
-    fn record_of(&self, worker: usize) -> Option<&Record> {
+    fn record_of(&self, worker: usize) -> Option<&CopyRecord> {
         self.answers.get(&worker)?.record.as_ref()
     }
 
     /// Whether every majority includes a worker that has answered with a record.
-    fn has_quorum(&self, record: &Record) -> bool {
+    fn has_quorum(&self, record: &CopyRecord) -> bool {
         let others = (0..voters(record.workers).min(self.asked)).filter(|voter| self.record_of(*voter).is_none());
         others.count() < majority(record.workers)
     }
 }
 
 /// Returns once a majority has stored the record, or with `needs_all` every worker.
-pub(super) fn write(link: &Link<'_>, record: &Record, needs_all: bool) -> Outcome<()> {
+pub(super) fn write(link: &Link<'_>, record: &CopyRecord, needs_all: bool) -> Outcome<()> {
     let all = link.transport.workers();
     let voters = voters(record.workers);
     let majority = majority(record.workers);

@@ -23,7 +23,7 @@ use tiderace_cluster::CopyStore;
 use tiderace_protocol::WORKERS_MAX;
 
 use super::integrity::examine;
-use super::message::{self, Operation, Place, Position, Record, Reply, Request, Standing};
+use super::message::{self, CopyRecord, Operation, Place, Position, Reply, Request, Standing};
 use super::replica::{Error, Replica, read_checked, write_checked};
 use super::tree::{Digest, Digests, Kind, Layout, if_found};
 
@@ -80,7 +80,7 @@ struct Seat {
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     promised: u64,
-    record: Option<Record>,
+    record: Option<CopyRecord>,
 }
 
 impl Copies {
@@ -340,7 +340,7 @@ impl Seat {
     }
 
     /// Stores a promise, and a record if there is one.
-    fn record(&self, generation: u64, record: Option<(&Record, bool)>) -> Result<Reply, Error> {
+    fn record(&self, generation: u64, record: Option<(&CopyRecord, bool)>) -> Result<Reply, Error> {
         let _recording = lock(&self.recording);
         let Standing { promised, record: known, .. } = lock(&self.standing).clone();
         if generation < promised {

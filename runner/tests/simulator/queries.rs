@@ -4,15 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::models::source::Record;
+use crate::models::source::SourceRecord;
 
 /// Stands for NULL.
 pub const NULL: i64 = i64::MIN;
 
 /// The tables `upserts` and `changes` have the records of `t`.
 pub struct Input {
-    pub t: Vec<Record>,
-    pub u: Vec<Record>,
+    pub t: Vec<SourceRecord>,
+    pub u: Vec<SourceRecord>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,15 +51,15 @@ fn count<T>(group: &[T]) -> i64 {
     group.len() as i64
 }
 
-fn sum(group: &[Record]) -> i64 {
+fn sum(group: &[SourceRecord]) -> i64 {
     group.iter().map(|r| r.v).sum()
 }
 
-fn values(group: &[Record]) -> BTreeSet<i64> {
+fn values(group: &[SourceRecord]) -> BTreeSet<i64> {
     group.iter().map(|r| r.v).collect()
 }
 
-fn summary(group: Vec<Record>) -> Vec<i64> {
+fn summary(group: Vec<SourceRecord>) -> Vec<i64> {
     vec![group[0].id, count(&group), sum(&group)]
 }
 
@@ -71,17 +71,17 @@ fn ids(input: &Input) -> Vec<Vec<i64>> {
     input.t.iter().map(|r| vec![r.id, r.v]).collect()
 }
 
-fn sessions(input: &Input) -> impl Iterator<Item = Vec<Record>> {
+fn sessions(input: &Input) -> impl Iterator<Item = Vec<SourceRecord>> {
     groups(&input.t, |r| r.k).flat_map(|group| Vec::from_iter(group.chunk_by(|a, b| b.id - a.id <= 4).map(<[_]>::to_vec)))
 }
 
-fn top_two(mut group: Vec<Record>) -> impl Iterator<Item = Vec<i64>> {
+fn top_two(mut group: Vec<SourceRecord>) -> impl Iterator<Item = Vec<i64>> {
     group.sort_by_key(|r| (-r.v, r.id));
     group.into_iter().take(2).map(|r| vec![r.id])
 }
 
-fn left_join(input: &Input, on: fn(&Record, &Record) -> bool) -> Vec<Vec<i64>> {
-    let pairs = |t: &Record| {
+fn left_join(input: &Input, on: fn(&SourceRecord, &SourceRecord) -> bool) -> Vec<Vec<i64>> {
+    let pairs = |t: &SourceRecord| {
         let pairs = Vec::from_iter(input.u.iter().filter(|u| on(t, u)).map(|u| vec![t.id, u.id]));
         if pairs.is_empty() { vec![vec![t.id, NULL]] } else { pairs }
     };
@@ -89,11 +89,11 @@ fn left_join(input: &Input, on: fn(&Record, &Record) -> bool) -> Vec<Vec<i64>> {
 }
 
 fn as_of(input: &Input, offset: i64) -> Vec<Vec<i64>> {
-    let version = |t: &Record| input.u.iter().rfind(|u| u.k == t.k && u.id * 20 <= t.id + offset).map_or(NULL, |u| u.id);
+    let version = |t: &SourceRecord| input.u.iter().rfind(|u| u.k == t.k && u.id * 20 <= t.id + offset).map_or(NULL, |u| u.id);
     input.t.iter().map(|t| vec![t.id, version(t)]).collect()
 }
 
-fn running_sums(group: &[Record]) -> Vec<Vec<i64>> {
+fn running_sums(group: &[SourceRecord]) -> Vec<Vec<i64>> {
     (0..group.len()).map(|at| vec![group[at].id, sum(&group[at.saturating_sub(3)..=at])]).collect()
 }
 
@@ -113,7 +113,8 @@ pub static ALL: &[Query] = &[
         output: Output::Keyed,
         columns: 5,
         oracle: |input| {
-            let row = |g: Vec<Record>| vec![g[0].k, count(&g), sum(&g), *values(&g).last().unwrap(), values(&g).len() as i64];
+            let row =
+                |g: Vec<SourceRecord>| vec![g[0].k, count(&g), sum(&g), *values(&g).last().unwrap(), values(&g).len() as i64];
             groups(&input.t, |r| r.k).map(row).collect()
         },
     },
@@ -367,7 +368,7 @@ pub static ALL: &[Query] = &[
         output: Output::Changes,
         columns: 2,
         oracle: |input| {
-            let live = Vec::from_iter(groups(&input.t, Record::item).filter(|g| g.len() == 1).map(|g| g[0].id));
+            let live = Vec::from_iter(groups(&input.t, SourceRecord::item).filter(|g| g.len() == 1).map(|g| g[0].id));
             vec![vec![count(&live), live.iter().sum()]]
         },
     },

@@ -14,7 +14,7 @@ use crate::machine::network::{Cut, network};
 use crate::machine::scheduler::{self, NEVER, Timing, unsimulated};
 use crate::machine::{disk, sandbox};
 use crate::models::bucket::{self, bucket};
-use crate::models::source::{Reading, Record};
+use crate::models::source::{Reading, SourceRecord};
 use crate::models::{sinks, source};
 use crate::programs::{CHECKPOINTS, COPIED_US, Deployment, Launch, State, Tuning};
 use crate::queries::Input;
@@ -91,7 +91,7 @@ pub fn create_topics(random: &mut Random) -> Input {
     let keys = random.within(3..=12);
     let mut records = |count| {
         let ids = 0..random.within(count) as i64;
-        ids.map(|id| Record { id, k: random.within(1..=keys) as i64, v: random.within(0..=20) as i64 }).collect()
+        ids.map(|id| SourceRecord { id, k: random.within(1..=keys) as i64, v: random.within(0..=20) as i64 }).collect()
     };
 
     let input = Input { t: records(60..=160), u: records(3..=8) };

@@ -15,7 +15,7 @@ use crate::query::Filter;
 use crate::store::merge::Sum;
 use crate::store::run::Run;
 use crate::store::scan::{Scan, with_prefix};
-use crate::store::{Entry, Read, Snapshot, Step, Store, decoded};
+use crate::store::{Entry, HistoryStep, Read, Snapshot, Store, decoded};
 
 /// How long a token may be ahead of the views, as when it comes from another reader.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
@@ -106,7 +106,7 @@ struct Rest {
 
 /// What the store has for a subscription.
 struct Position {
-    next: Option<Step>,
+    next: Option<HistoryStep>,
     newest: u64,
     has_ended: bool,
 }
@@ -295,7 +295,7 @@ impl Subscription {
         self.decode(self.time, 0, entries)
     }
 
-    fn read_step(&mut self, step: &Step) -> Result<Option<Change>> {
+    fn read_step(&mut self, step: &HistoryStep) -> Result<Option<Change>> {
         if self.reads_all_changes && step.changes.bytes() <= decoded::STEP_BYTES_MAX {
             return self.read_decoded(step);
         }
@@ -319,7 +319,7 @@ impl Subscription {
         self.decode(step.time, 0, entries)
     }
 
-    fn read_decoded(&mut self, step: &Step) -> Result<Option<Change>> {
+    fn read_decoded(&mut self, step: &HistoryStep) -> Result<Option<Change>> {
         let time = step.time;
         let (rows, diffs) = &*self.store.decoded.get(&step.changes, &self.store.decoders[self.view][0])?;
         self.finish(step);
@@ -338,7 +338,7 @@ impl Subscription {
         }))
     }
 
-    fn finish(&mut self, step: &Step) {
+    fn finish(&mut self, step: &HistoryStep) {
         self.time = step.time;
         self.digest = step.digest;
         self.enter(Phase::Progress);

@@ -21,7 +21,7 @@ use crate::output::text_table::TextTable;
 type Names = HashMap<String, String>;
 
 /// One kind of an operator's rows, such as the left side of a join.
-struct Part {
+struct RowKind {
     name: String,
     /// The rows that are shown. There is at least one batch.
     batches: Vec<RecordBatch>,
@@ -38,7 +38,7 @@ pub(super) struct StoredRows {
     /// For each part.
     rows_max: usize,
     zone: Zone,
-    parts: Vec<Part>,
+    parts: Vec<RowKind>,
 }
 
 impl StoredRows {
@@ -56,9 +56,9 @@ impl StoredRows {
     pub fn add(&mut self, name: &str, batch: &RecordBatch) -> Result<()> {
         let batch = to_local_time(batch, self.zone)?;
         let mut rows = self.matching(&batch)?;
-        let is_same = |part: &Part| part.name == name && part.batches[0].schema() == batch.schema();
+        let is_same = |part: &RowKind| part.name == name && part.batches[0].schema() == batch.schema();
         let at = self.parts.iter().position(is_same).unwrap_or_else(|| {
-            self.parts.push(Part {
+            self.parts.push(RowKind {
                 name: name.to_owned(),
                 batches: vec![RecordBatch::new_empty(batch.schema())],
                 shown: 0,
@@ -104,7 +104,7 @@ impl StoredRows {
     }
 
     /// The shown rows of a part, sorted, under the names of their columns.
-    fn rows(&self, part: &Part) -> Result<RecordBatch> {
+    fn rows(&self, part: &RowKind) -> Result<RecordBatch> {
         let schema = part.batches[0].schema();
         let mut rows = concat_batches(&schema, &part.batches).map_err(Diagnostic::internal)?;
         let columns: Vec<SortColumn> =
@@ -154,7 +154,7 @@ impl StoredRows {
     }
 
     pub fn json(&self) -> Result<Value> {
-        let describe = |part: &Part| {
+        let describe = |part: &RowKind| {
             let rows = self.rows(part)?;
             let columns = || rows.schema_ref().fields().iter().map(AsRef::as_ref).zip(rows.columns());
             let objects = (0..rows.num_rows()).map(|row| serde_json::from_str(&row_json(columns(), row, usize::MAX)));

@@ -19,7 +19,7 @@ use super::changes::Present;
 use super::decimals;
 use super::job::{Input, TableRows, TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
-use super::test_file::{Case, Named, Row, Rows, Step, Wanted, invalid};
+use super::test_file::{Case, CaseStep, Named, Row, Rows, Wanted, invalid};
 use crate::output::console::Console;
 
 /// The limit on a case's input rows, and on its expected rows per sink.
@@ -109,14 +109,14 @@ fn timeline(
     let mut rows = 0;
     for step in &case.given {
         match step {
-            Step::MoveTo(us, span) if *us < timeline.now_us() => {
+            CaseStep::MoveTo(us, span) if *us < timeline.now_us() => {
                 problems.push(invalid("the clock cannot move backwards", span));
             }
-            Step::MoveTo(us, _) => timeline.move_to(*us),
-            Step::Advance(time) => {
+            CaseStep::MoveTo(us, _) => timeline.move_to(*us),
+            CaseStep::Advance(time) => {
                 timeline.move_to(timeline.now_us().saturating_add(i64::try_from(time.as_micros()).unwrap_or(i64::MAX)));
             }
-            Step::Rows(named, given) => {
+            CaseStep::Rows(named, given) => {
                 let Some(at) = find(&named.name, names.iter().map(String::as_str)) else {
                     problems.push(unknown("the job does not read a table", named, names.iter().map(String::as_str)));
                     continue;

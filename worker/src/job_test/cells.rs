@@ -261,7 +261,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use arrow::datatypes::TimeUnit;
 
-    use super::super::test_file::{Rows, Step, TestFile};
+    use super::super::test_file::{CaseStep, Rows, TestFile};
     use super::*;
 
     fn columns(of: &'static str) -> Columns<'static> {
@@ -283,7 +283,7 @@ mod tests {
     fn read(rows: &str) -> Result<Vec<Vec<String>>, Vec<Diagnostic>> {
         let text = format!("cases:\n  - name: a\n    given:\n      t: {rows}\n    late: 0\n");
         let file = TestFile::parse(&text).unwrap();
-        let Step::Rows(_, Rows::Inline(inline)) = &file.cases[0].given[0] else { panic!("{file:?}") };
+        let CaseStep::Rows(_, Rows::Inline(inline)) = &file.cases[0].given[0] else { panic!("{file:?}") };
         columns("t").read(&inline.rows).map(|rows| texts(&rows).unwrap())
     }
 

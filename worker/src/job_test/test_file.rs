@@ -29,7 +29,7 @@ pub(super) struct Case {
     pub span: Range<usize>,
     /// The initial time of the case's clock, in µs since 1970.
     pub start_us: i64,
-    pub given: Vec<Step>,
+    pub given: Vec<CaseStep>,
     pub wanted: Vec<Wanted>,
     pub late: Option<Count>,
     pub rejected: Option<Count>,
@@ -55,7 +55,7 @@ pub(super) struct Named {
 
 /// One step of a case.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum CaseStep {
     MoveTo(i64, Range<usize>),
     Advance(Duration),
     Rows(Named, Rows),
@@ -251,7 +251,7 @@ fn time_us(text: &str) -> Option<i64> {
 }
 
 /// Parses rows by table and, within a list of steps (`has_clock`), clock advances.
-fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec<Diagnostic>) {
+fn steps(node: &Node, has_clock: bool, steps: &mut Vec<CaseStep>, problems: &mut Vec<Diagnostic>) {
     let Some(entries) = node.entries() else {
         let wanted = if has_clock { "a map of sources, `at` or `advance`" } else { "a map of sources, or a list of steps" };
         problems.push(invalid(format!("`given` must be {wanted}, not {}", node.kind()), &node.span));
@@ -263,16 +263,16 @@ fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec
         let text = entry.value.text().filter(|_| has_clock);
         let step = match (entry.key.as_str(), text) {
             ("at", Some(text)) => time_us(text)
-                .map(|us| Step::MoveTo(us, entry.value.span.clone()))
+                .map(|us| CaseStep::MoveTo(us, entry.value.span.clone()))
                 .ok_or_else(|| invalid(format!("`at` must be {TIME}, not '{text}'"), &entry.value.span)),
             ("advance", Some(text)) => parse_duration(text)
-                .map(Step::Advance)
+                .map(CaseStep::Advance)
                 .ok_or_else(|| invalid(format!("`advance` must be a duration such as 10 s, not '{text}'"), &entry.value.span)),
             ("at" | "advance", None) if entry.value.text().is_some() => {
                 Err(invalid(format!("`{}` is a step, so `given` must be a list", entry.key), &entry.key_span)
                     .hint("write\ngiven:\n  - SOURCE: [{COLUMN: VALUE}]\n  - advance: 10 s\n  - SOURCE: [{COLUMN: VALUE}]"))
             }
-            _ => Rows::read(&entry.value, problems).map(|rows| Step::Rows(named(entry), rows)),
+            _ => Rows::read(&entry.value, problems).map(|rows| CaseStep::Rows(named(entry), rows)),
         };
 
         match step {
@@ -417,7 +417,7 @@ cases:
         let case = &file.cases[0];
         assert_eq!((case.start_us, case.is_open, case.late.as_ref().unwrap().rows), (1_767_268_800_000_000, true, 1));
 
-        let [Step::Rows(orders, Rows::Inline(rows)), Step::Advance(wait), Step::MoveTo(us, _), Step::Rows(at, _)] =
+        let [CaseStep::Rows(orders, Rows::Inline(rows)), CaseStep::Advance(wait), CaseStep::MoveTo(us, _), CaseStep::Rows(at, _)] =
             &case.given[..]
         else {
             panic!("{:?}", case.given)

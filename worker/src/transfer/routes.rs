@@ -75,9 +75,9 @@ type Body = Result<Bytes, BytesRejection>;
 type Answer = Result<Response, Refusal>;
 
 /// The part in the start that a request is for: this worker's, or that of an absent one which it hosts.
-struct Part(Arc<Transfer>);
+struct RequestedTransfer(Arc<Transfer>);
 
-impl FromRequestParts<Arc<Transfer>> for Part {
+impl FromRequestParts<Arc<Transfer>> for RequestedTransfer {
     type Rejection = Refusal;
 
     async fn from_request_parts(request: &mut Parts, transfer: &Arc<Transfer>) -> Result<Self, Refusal> {
@@ -200,7 +200,7 @@ async fn copies(State(transfer): Shared, body: Body) -> Answer {
     Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.answer_about_copies(&message)).await?.into_response())
 }
 
-async fn decision(Part(transfer): Part) -> Answer {
+async fn decision(RequestedTransfer(transfer): RequestedTransfer) -> Answer {
     json(move || transfer.decision_reply()).await
 }
 
@@ -245,25 +245,33 @@ async fn samples(State(transfer): Shared, body: Body) -> Answer {
     Ok(answer::json(StatusCode::OK, &()))
 }
 
-async fn volumes(Part(transfer): Part) -> Answer {
+async fn volumes(RequestedTransfer(transfer): RequestedTransfer) -> Answer {
     json(move || Ok(folders_in(&transfer.base()?)?)).await
 }
 
-async fn select(Part(transfer): Part, Path(folder): Path<String>, body: Body) -> Answer {
+async fn select(RequestedTransfer(transfer): RequestedTransfer, Path(folder): Path<String>, body: Body) -> Answer {
     let selection: Selection = answer::body(body)?;
     json(move || transfer.select(&folder, &selection)).await
 }
 
-async fn volume_file(Part(transfer): Part, Path((folder, path)): Path<(String, String)>, query: RawQuery) -> Answer {
+async fn volume_file(
+    RequestedTransfer(transfer): RequestedTransfer,
+    Path((folder, path)): Path<(String, String)>,
+    query: RawQuery,
+) -> Answer {
     chunk(query, move |offset| Ok(files::read_chunk(&transfer.offered(&folder)?, &path, offset)?)).await
 }
 
-async fn exported_vnodes(Part(transfer): Part, Path(folder): Path<String>, body: Body) -> Answer {
+async fn exported_vnodes(RequestedTransfer(transfer): RequestedTransfer, Path(folder): Path<String>, body: Body) -> Answer {
     let request: ChunkRequest = answer::body(body)?;
     Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.export(&folder, &request)).await?.into_response())
 }
 
-async fn delivered_file(Part(transfer): Part, Path((worker, path)): Path<(usize, String)>, query: RawQuery) -> Answer {
+async fn delivered_file(
+    RequestedTransfer(transfer): RequestedTransfer,
+    Path((worker, path)): Path<(usize, String)>,
+    query: RawQuery,
+) -> Answer {
     chunk(query, move |offset| {
         // A restarted worker 0 may be preparing other files.
         transfer.decision_reply()?;

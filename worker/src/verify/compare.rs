@@ -3,7 +3,7 @@
 use tiderace_engine::error::Result;
 
 use super::digest::Mark;
-use super::sorter::{Record, Records, Sorter, Spool};
+use super::sorter::{Records, SortRecord, Sorter, Spool};
 
 /// How a key differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,7 +217,7 @@ pub(super) fn compare(
     };
 
     let mut current: Option<Group> = None;
-    sorter.drain(|[table, key, row, mark]: Record| {
+    sorter.drain(|[table, key, row, mark]: SortRecord| {
         let table = table as usize;
         if scopes[table] != Scope::None {
             if let Some(done) = current.take_if(|group| (group.key.table, group.key.key) != (table, key)) {

@@ -73,11 +73,11 @@ impl<const N: usize> Records<'_, N> {
     }
 }
 
-pub(super) type Record = [u64; 4];
+pub(super) type SortRecord = [u64; 4];
 
 /// Sorts any number of records within a memory limit.
 pub(super) struct Sorter {
-    records: Vec<Record>,
+    records: Vec<SortRecord>,
     records_max: usize,
     spool: Spool<4>,
     runs: Vec<Range<u64>>,
@@ -85,11 +85,11 @@ pub(super) struct Sorter {
 
 impl Sorter {
     pub fn new(memory_bytes: usize) -> Self {
-        let records_max = (memory_bytes / size_of::<Record>()).max(1);
+        let records_max = (memory_bytes / size_of::<SortRecord>()).max(1);
         Self { records: Vec::new(), records_max, spool: Spool::default(), runs: Vec::new() }
     }
 
-    pub fn extend(&mut self, records: impl Iterator<Item = Record>) -> Result<()> {
+    pub fn extend(&mut self, records: impl Iterator<Item = SortRecord>) -> Result<()> {
         for record in records {
             let len = self.records.len();
             if len == self.records_max {
@@ -110,7 +110,7 @@ impl Sorter {
     }
 
     /// Passes all records to `each` in ascending order, and empties the sorter.
-    pub fn drain(&mut self, mut each: impl FnMut(Record) -> Result<()>) -> Result<()> {
+    pub fn drain(&mut self, mut each: impl FnMut(SortRecord) -> Result<()>) -> Result<()> {
         if self.runs.is_empty() {
             sort(&mut self.records);
             return std::mem::take(&mut self.records).into_iter().try_for_each(each);
@@ -123,7 +123,7 @@ impl Sorter {
         let runs = std::mem::take(&mut self.runs);
         spool.flush()?;
 
-        let buffer_bytes = (self.records_max * size_of::<Record>() / runs.len()).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let buffer_bytes = (self.records_max * size_of::<SortRecord>() / runs.len()).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| spool.read(run, buffer_bytes)));
         let mut heads = BinaryHeap::new();
         for (at, run) in runs.iter_mut().enumerate() {
@@ -140,8 +140,8 @@ impl Sorter {
 }
 
 /// Few records share their first two numbers, which are compared without a branch.
-fn sort(records: &mut [Record]) {
-    let prefix = |record: &Record| u128::from(record[0]) << 64 | u128::from(record[1]);
+fn sort(records: &mut [SortRecord]) {
+    let prefix = |record: &SortRecord| u128::from(record[0]) << 64 | u128::from(record[1]);
     records.sort_unstable_by_key(prefix);
     for group in records.chunk_by_mut(|one, next| prefix(one) == prefix(next)) {
         group.sort_unstable_by_key(|record| u128::from(record[2]) << 64 | u128::from(record[3]));

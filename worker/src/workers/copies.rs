@@ -8,7 +8,7 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::remote::is_remote;
 use tiderace_runner::copies::{Layout, Place, Settings, recover_all};
 
-use super::directory::{self, Directory, Record, WorkerDirectory};
+use super::directory::{self, Directory, DirectoryRecord, WorkerDirectory};
 use crate::args::RunArgs;
 use crate::job_file::JobFile;
 
@@ -33,7 +33,7 @@ pub(super) fn settings(directory: &Path, ordinal: usize, workers: usize, wanted:
 
 /// Gives each worker's folder its current state, so that the directory can be read like any other. The caller holds its lock.
 /// `is_optional` accepts that a state has no copy left.
-pub(super) fn bring_home(directory: &Path, record: &Record, is_optional: bool) -> Result<()> {
+pub(super) fn bring_home(directory: &Path, record: &DirectoryRecord, is_optional: bool) -> Result<()> {
     if !has_copies(directory, record) {
         return Ok(());
     }
@@ -44,13 +44,13 @@ pub(super) fn bring_home(directory: &Path, record: &Record, is_optional: bool) -
     recover_all(volumes, if is_optional { 0..record.folders() } else { record.rescaled.clone() })
 }
 
-fn has_copies(directory: &Path, record: &Record) -> bool {
+fn has_copies(directory: &Path, record: &DirectoryRecord) -> bool {
     (0..record.folders()).any(|ordinal| WorkerDirectory::of(directory, ordinal).copies().exists())
 }
 
 /// The directory's record and its lock, if any worker has copies.
-fn lock_if_any(directory: &Path) -> Result<Option<(Record, File)>> {
-    let record = Record::read(directory)?.filter(|record| has_copies(directory, record));
+fn lock_if_any(directory: &Path) -> Result<Option<(DirectoryRecord, File)>> {
+    let record = DirectoryRecord::read(directory)?.filter(|record| has_copies(directory, record));
     record.map(|record| Ok((record, directory::lock(directory)?))).transpose()
 }
 

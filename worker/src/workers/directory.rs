@@ -40,7 +40,7 @@ pub(super) struct Shape {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Record {
+pub(super) struct DirectoryRecord {
     format: u32,
     pub shape: Shape,
     /// Counts the starts. Each has a Raft group of its own.
@@ -59,7 +59,7 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) struct Directory {
     pub path: PathBuf,
-    pub record: Record,
+    pub record: DirectoryRecord,
     _lock: File,
 }
 
@@ -139,7 +139,7 @@ impl Shape {
     }
 }
 
-impl Record {
+impl DirectoryRecord {
     /// How many workers' folders may have copies.
     pub fn folders(&self) -> usize {
         self.shape.workers.max(self.rescaled.end)
@@ -184,11 +184,11 @@ pub(super) fn check_volumes(stored: &StoredCheckpoint) -> Result<(), Diagnostic>
 /// Refuses to run a job in one process where that would lose what its workers have stored.
 pub(crate) fn check_one_process(restore: &Restore) -> Result<(), Diagnostic> {
     let path = restore.directory();
-    match (Record::read(path)?, restore.stored()) {
-        (Some(Record { shape, .. }), Some(stored)) if shape.collects_results && stored.volumes() != [path] => {
+    match (DirectoryRecord::read(path)?, restore.stored()) {
+        (Some(DirectoryRecord { shape, .. }), Some(stored)) if shape.collects_results && stored.volumes() != [path] => {
             Err(shape.needed_for_table(path))
         }
-        (Some(Record { has_checkpoint: true, .. }), None) => {
+        (Some(DirectoryRecord { has_checkpoint: true, .. }), None) => {
             Err(Diagnostic::new(Code::StateLost, format!("the workers' checkpoints in {} are gone", path.display()))
                 .hint("restore the directory from a backup, or start without state with another --checkpoint-dir"))
         }
@@ -226,7 +226,7 @@ impl Directory {
     /// `stored_workers`.
     pub fn open(path: PathBuf, shape: Shape, stored_workers: usize) -> Result<Self, Diagnostic> {
         let lock = lock(&path)?;
-        let mut record = Record::read(&path)?.unwrap_or(Record {
+        let mut record = DirectoryRecord::read(&path)?.unwrap_or(DirectoryRecord {
             format: FORMAT,
             shape,
             epoch: 0,

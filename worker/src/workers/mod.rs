@@ -32,7 +32,7 @@ use tiderace_runner::{Restore, checkpoint_location};
 
 pub(crate) use self::directory::check_one_process;
 
-use self::directory::{Directory, Record, Shape, WorkerDirectory};
+use self::directory::{Directory, DirectoryRecord, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
 use crate::args::{LogFormat, RunArgs};
@@ -145,7 +145,8 @@ impl<'a> Launch<'a> {
         }
 
         // Since then the job may have run in one process.
-        let before = Record::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
+        let before =
+            DirectoryRecord::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
         let available = machine::cores_available();
         let cores = match &before {
             Some(record) if arguments.job.cores.is_none() && record.shape.workers == workers => record.shape.cores,

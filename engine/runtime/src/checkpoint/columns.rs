@@ -14,7 +14,7 @@ use crate::operators::PORT_MAIN;
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Record<Nodes> {
+struct StoredColumns<Nodes> {
     version: u32,
     nodes: Nodes,
 }
@@ -22,7 +22,7 @@ struct Record<Nodes> {
 /// Encodes the columns of all nodes of a note.
 pub(super) fn of_note(note: &CoreNote) -> serde_json::Result<Vec<u8>> {
     let nodes: Vec<_> = note.nodes.iter().map(|node| node.catalog.as_ref()?.columns.as_ref()).collect();
-    serde_json::to_vec(&Record { version: VERSION, nodes })
+    serde_json::to_vec(&StoredColumns { version: VERSION, nodes })
 }
 
 /// The inverse of [`of_note`]; empty if the checkpoint has no record.
@@ -30,7 +30,7 @@ pub(super) fn decode(bytes: &[u8]) -> serde_json::Result<Vec<Option<OperatorColu
     if bytes.is_empty() {
         return Ok(Vec::new());
     }
-    let record: Record<serde_json::Value> = serde_json::from_slice(bytes)?;
+    let record: StoredColumns<serde_json::Value> = serde_json::from_slice(bytes)?;
     if record.version == VERSION { serde_json::from_value(record.nodes) } else { Ok(Vec::new()) }
 }
 

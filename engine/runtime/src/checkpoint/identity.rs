@@ -23,7 +23,7 @@ const RECORD_BYTES_MAX: u64 = 4096;
 
 /// The content of [`RECORD_FILE`]. It has only hashes, as a job's text may contain passwords.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct IdentityRecord {
     /// As in the manifests.
     definition: String,
     identity: String,
@@ -31,7 +31,7 @@ struct Record {
     revision: Option<String>,
 }
 
-impl Record {
+impl IdentityRecord {
     fn read(directory: &Path) -> Result<Option<Self>> {
         let mut bytes = Vec::new();
         match File::open(directory.join(RECORD_FILE)).and_then(|file| file.take(RECORD_BYTES_MAX).read_to_end(&mut bytes)) {
@@ -53,7 +53,7 @@ impl Record {
 /// The hash that the job's manifests have. Its options may name the identity in place of the definition.
 pub(crate) fn definition_hash(options: &CheckpointOptions) -> String {
     let hash = fingerprint(&options.definition);
-    match Record::read(&options.directory) {
+    match IdentityRecord::read(&options.directory) {
         Ok(Some(record)) if record.identity == hash => record.definition,
         // Without a readable record the identity matches no manifest, so the job is refused.
         Ok(_) | Err(_) => hash,
@@ -61,7 +61,7 @@ pub(crate) fn definition_hash(options: &CheckpointOptions) -> String {
 }
 
 pub(super) fn recorded_revision(directory: &Path) -> Option<String> {
-    Record::read(directory).ok()??.revision
+    IdentityRecord::read(directory).ok()??.revision
 }
 
 /// The jobs that have a checkpoint in a directory: at most one, unless it holds revisions.
@@ -80,7 +80,7 @@ pub struct StoredJob {
     directory: PathBuf,
     /// The [key](StoredJobs::key) of its definition.
     key: String,
-    record: Option<Record>,
+    record: Option<IdentityRecord>,
     time_us: i64,
 }
 
@@ -103,8 +103,8 @@ impl StoredJobs {
     pub fn in_directory(directory: &Path) -> Result<Self> {
         let mut jobs = Vec::new();
         if let Some(key) = super::directory::definition(directory) {
-            let record = Record::read(directory)?.filter(|record| record.definition == key);
-            let record = record.map(|record| Record { revision: None, ..record });
+            let record = IdentityRecord::read(directory)?.filter(|record| record.definition == key);
+            let record = record.map(|record| IdentityRecord { revision: None, ..record });
             jobs.push(StoredJob { directory: directory.to_owned(), key, record, time_us: 0 });
         }
         Ok(Self { directory: directory.to_owned(), size: None, jobs })
@@ -132,7 +132,7 @@ impl StoredJobs {
                 // If it is this job's, the start must report it instead of using an older one.
                 Err(_) => i64::MAX,
             };
-            jobs.push(StoredJob { record: Record::read(&folder)?, directory: folder, key, time_us });
+            jobs.push(StoredJob { record: IdentityRecord::read(&folder)?, directory: folder, key, time_us });
         }
 
         jobs.sort_by_key(|job| std::cmp::Reverse(job.time_us));
@@ -167,7 +167,7 @@ impl StoredJobs {
     pub fn location(&self, definition: &str, identity: &str) -> CheckpointLocation {
         let directory = if self.size.is_some() { self.directory.join(self.key(definition)) } else { self.directory.clone() };
         let revision = self.size.map(|_| self.key(identity));
-        let record = Record { definition: fingerprint(definition), identity: fingerprint(identity), revision };
+        let record = IdentityRecord { definition: fingerprint(definition), identity: fingerprint(identity), revision };
         CheckpointLocation { directory, definition: definition.to_owned(), record: Some(record) }
     }
 }
@@ -178,7 +178,7 @@ pub struct CheckpointLocation {
     directory: PathBuf,
     definition: String,
     /// What the directory must record; `None` if it does.
-    record: Option<Record>,
+    record: Option<IdentityRecord>,
 }
 
 impl CheckpointLocation {
@@ -200,7 +200,7 @@ impl CheckpointLocation {
         let Self { directory, definition, record } = self;
         if let Some(record) = record {
             let needed = Some(&record).filter(|record| record.definition != record.identity);
-            if Record::read(&directory)?.as_ref() != needed {
+            if IdentityRecord::read(&directory)?.as_ref() != needed {
                 let store = DirectoryStore::open(&directory).map_err(|error| failed(&directory, &error))?;
                 let _lock = lock(&directory)?;
                 job_name(&directory, &store)?;

@@ -40,7 +40,7 @@ use self::index_order::IndexOrder;
 pub(crate) use self::open::{CorePlan, LoadedCore, make_operators};
 use self::pause::Pause;
 use self::sink::SinkStage;
-use self::source::{Polled, SourceStage, Step};
+use self::source::{Polled, SourceStage, SourceStep};
 use self::timing::NodeTimes;
 use crate::batch::DeltaBatch;
 use crate::checkpoint::core_state::CoreState;
@@ -597,7 +597,7 @@ impl Core {
     /// the same messages.
     fn agree_on_steps(&mut self, lane_bytes_max: usize) {
         for group in &self.lockstep_groups {
-            let mut step = Step::Take;
+            let mut step = SourceStep::Take;
             for &at in group {
                 if let Stage::Source(source) = &mut self.nodes[at].stage {
                     step = step.min(source.next_step());
@@ -607,7 +607,7 @@ impl Core {
             let has_room = group.iter().all(|at| self.exchange.has_room(*at, &self.inboxes, lane_bytes_max));
             for &at in group {
                 if let Stage::Source(source) = &mut self.nodes[at].stage {
-                    source.set_step(if has_room { step } else { Step::Wait });
+                    source.set_step(if has_room { step } else { SourceStep::Wait });
                     if !has_room {
                         source.hold_back();
                     }

@@ -78,14 +78,14 @@ struct NodeInput {
 }
 
 /// What happens to rows on their way from a snapshot to a file.
-enum Step<'a> {
+enum BackfillStep<'a> {
     Route(&'a Route),
     Operator(Box<dyn Operator>, Box<RowAccounts>),
     Columns(&'a [Option<usize>], &'a SchemaRef),
     Negate,
 }
 
-impl Step<'_> {
+impl BackfillStep<'_> {
     /// The running job would not know of a row that is withheld here.
     fn check_complete(&self) -> Result<()> {
         let Self::Operator(operator, accounts) = self else { return Ok(()) };
@@ -160,9 +160,11 @@ impl<'a> BackfillWriter<'a> {
                 for at in &path[1..] {
                     steps.extend(operator_step(old, *at, core)?);
                 }
-                steps.extend([Step::Columns(columns, schema), Step::Negate, Step::Route(route)]);
+                steps.extend([BackfillStep::Columns(columns, schema), BackfillStep::Negate, BackfillStep::Route(route)]);
             }
-            Backfill::Copy { columns, .. } => steps.extend([Step::Columns(columns, schema), Step::Route(&edge.route)]),
+            Backfill::Copy { columns, .. } => {
+                steps.extend([BackfillStep::Columns(columns, schema), BackfillStep::Route(&edge.route)])
+            }
             Backfill::Insert { .. } => {}
         }
 
@@ -196,11 +198,11 @@ impl<'a> BackfillWriter<'a> {
 
             let mut steps = Vec::new();
             if self.gather_sources(core, graph, from)? {
-                steps.push(Step::Route(&graph.nodes[from].inputs[0].route));
+                steps.push(BackfillStep::Route(&graph.nodes[from].inputs[0].route));
             }
 
             for (reader, edge) in path.into_iter().rev() {
-                steps.push(Step::Route(&graph.nodes[reader].inputs[edge].route));
+                steps.push(BackfillStep::Route(&graph.nodes[reader].inputs[edge].route));
                 if reader != node && !core.placed(graph, reader)?.is_some_and(|operator| operator.only_consolidates()) {
                     steps.extend(operator_step(graph, reader, core)?);
                 }
@@ -226,7 +228,7 @@ impl<'a> BackfillWriter<'a> {
         graph: &Graph,
         at: usize,
         place: usize,
-        steps: &mut [Step<'_>],
+        steps: &mut [BackfillStep<'_>],
         to: NodeInput,
     ) -> Result<()> {
         let name = &graph.nodes[at].name;
@@ -244,7 +246,7 @@ impl<'a> BackfillWriter<'a> {
         passed.map_err(|failure| at_node(failure, "operator", name))
     }
 
-    fn pass(&mut self, steps: &mut [Step<'_>], core: usize, batch: DeltaBatch, to: NodeInput) -> Result<()> {
+    fn pass(&mut self, steps: &mut [BackfillStep<'_>], core: usize, batch: DeltaBatch, to: NodeInput) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -252,9 +254,9 @@ impl<'a> BackfillWriter<'a> {
 
         let failed = |error: ArrowError| Diagnostic::internal(format!("cannot make a backfill: {error}"));
         match step {
-            Step::Route(Route::Local) => self.pass(rest, core, batch, to),
-            Step::Route(Route::Single) => self.pass(rest, 0, batch, to),
-            Step::Route(Route::Hash(columns)) => {
+            BackfillStep::Route(Route::Local) => self.pass(rest, core, batch, to),
+            BackfillStep::Route(Route::Single) => self.pass(rest, 0, batch, to),
+            BackfillStep::Route(Route::Hash(columns)) => {
                 let mut keys = Keys::default();
                 KeyCodec::new(&batch.rows.schema(), columns)?.encode(&batch.rows, &mut keys)?;
                 match Scatter::default().group(&keys.hashes, &self.owners) {
@@ -264,12 +266,12 @@ impl<'a> BackfillWriter<'a> {
                     }),
                 }
             }
-            Step::Negate => self.pass(rest, core, DeltaBatch::new(batch.rows, batch.weights.negated()), to),
-            Step::Columns(columns, schema) => {
+            BackfillStep::Negate => self.pass(rest, core, DeltaBatch::new(batch.rows, batch.weights.negated()), to),
+            BackfillStep::Columns(columns, schema) => {
                 let rows = with_columns(&batch.rows, columns, schema).map_err(failed)?;
                 self.pass(rest, core, DeltaBatch::new(rows, batch.weights), to)
             }
-            Step::Operator(operator, accounts) => {
+            BackfillStep::Operator(operator, accounts) => {
                 run_epoch(&mut **operator, accounts, batch, &mut |batch| self.pass(rest, core, batch, to))
             }
         }
@@ -309,10 +311,10 @@ pub(super) fn may_read_all_cores(migration: &Migration, graph: &Graph) -> Result
 }
 
 /// The step of a stateless node; a union has none.
-fn operator_step(graph: &Graph, at: usize, core: &CoreImage) -> Result<Option<Step<'static>>> {
+fn operator_step(graph: &Graph, at: usize, core: &CoreImage) -> Result<Option<BackfillStep<'static>>> {
     let node = &graph.nodes[at];
     let accounts = Box::new(RowAccounts { policy: node.policy, node: node.name.clone(), ..RowAccounts::default() });
-    Ok(core.placed(graph, at)?.map(|operator| Step::Operator(operator, accounts)))
+    Ok(core.placed(graph, at)?.map(|operator| BackfillStep::Operator(operator, accounts)))
 }
 
 /// Gives a stateless operator one batch and a mark, so that it holds nothing back.

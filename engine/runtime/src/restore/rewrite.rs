@@ -192,7 +192,7 @@ fn rewrite_here(request: Request<'_>, stored: &StoredCheckpoint, target: &Target
         Vec::from_iter(orders.iter().map(|order| Place::new(&target.volumes[order.worker], order, target.shape, &scratch)));
     let mut parts = places
         .iter()
-        .map(|place| Part::convert(place, stored, request.graph, request.migration, request.progress))
+        .map(|place| RewritePart::convert(place, stored, request.graph, request.migration, request.progress))
         .collect::<Result<Vec<_>>>()?;
     let receive = |to: usize| move |step: RewriteStep, from: usize| Ok(step.output(&target.volumes[from], to));
     for (worker, part) in parts.iter_mut().enumerate() {
@@ -246,7 +246,7 @@ impl PendingRewrite {
         }
 
         let place = Place::new(&self.volume, &self.order, self.shape, scratch);
-        let mut part = Part::convert(&place, &self.stored, graph, migration, progress)?;
+        let mut part = RewritePart::convert(&place, &self.stored, graph, migration, progress)?;
         part.merge(receive, progress)?;
         part.collect(receive)?;
 
@@ -320,14 +320,14 @@ impl Drop for Place<'_> {
 }
 
 /// One worker's part, between its steps.
-struct Part<'a> {
+struct RewritePart<'a> {
     place: &'a Place<'a>,
     migration: &'a Migration,
     /// With only its own cores.
     transfer: Transfer<'a>,
 }
 
-impl<'a> Part<'a> {
+impl<'a> RewritePart<'a> {
     fn convert(
         place: &'a Place<'a>,
         stored: &'a StoredCheckpoint,

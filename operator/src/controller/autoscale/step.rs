@@ -35,7 +35,7 @@ pub(crate) fn decide(
         return (status, Vec::new());
     };
 
-    let mut step = Step { policy, load, judged: Judged { policy, load }, now, status, events: Vec::new() };
+    let mut step = AutoscaleStep { policy, load, judged: Judged { policy, load }, now, status, events: Vec::new() };
     step.judge_growth();
     step.choose();
     (step.status, step.events)
@@ -56,7 +56,7 @@ pub(crate) fn differs_only_in_figures(before: &AutoscaleStatus, now: &AutoscaleS
     rest == *before
 }
 
-struct Step<'a> {
+struct AutoscaleStep<'a> {
     policy: &'a Policy,
     load: &'a Load,
     judged: Judged<'a>,
@@ -65,7 +65,7 @@ struct Step<'a> {
     events: Vec<Event>,
 }
 
-impl Step<'_> {
+impl AutoscaleStep<'_> {
     /// Records whether the last rescale helped, if it added workers and this is the first window after it.
     fn judge_growth(&mut self) {
         let wait_seconds = history::backoff_seconds(&self.status, RescaleResult::NoGain, self.now);

@@ -49,13 +49,13 @@ const FETCH_WAIT_US: u64 = 40_000;
 static TOPICS: Mutex<BTreeMap<String, Topic>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone, Copy, Debug)]
-pub struct Record {
+pub struct SourceRecord {
     pub id: i64,
     pub k: i64,
     pub v: i64,
 }
 
-impl Record {
+impl SourceRecord {
     /// Its own ID, or that of the record that it retracts, which is in the same partition.
     pub fn item(&self) -> i64 {
         if self.id % 36 >= 24 { self.id - 24 } else { self.id }
@@ -77,7 +77,7 @@ pub struct Reading {
 
 /// Record `i` is in partition `i % partitions`. A position has the index of each partition's next record.
 struct Topic {
-    records: Vec<Record>,
+    records: Vec<SourceRecord>,
     /// When each of the first records arrives.
     arrivals_us: Vec<u64>,
     /// When the input ends.
@@ -89,7 +89,7 @@ struct Topic {
     reading: Reading,
 }
 
-pub fn create(table: &str, records: Vec<Record>, reading: Reading) {
+pub fn create(table: &str, records: Vec<SourceRecord>, reading: Reading) {
     let topic = Topic {
         records,
         arrivals_us: Vec::new(),
@@ -216,7 +216,7 @@ impl SourceReader for Reader {
             }
 
             let taken = (*next..).step_by(reading.partitions).take_while(has_arrived).take(rows_max);
-            let records: Vec<Record> = taken.map(|index| topic.records[index]).collect();
+            let records: Vec<SourceRecord> = taken.map(|index| topic.records[index]).collect();
             *next += records.len() * reading.partitions;
             topic.read_before = topic.read_before.max(*next + 1 - reading.partitions);
 
@@ -254,13 +254,13 @@ impl SourceReader for Reader {
     }
 }
 
-fn column(field: &FieldRef, partition: usize, records: &[Record]) -> ArrayRef {
-    let numbers = |get: fn(&Record) -> i64| Arc::new(Int64Array::from_iter_values(records.iter().map(get))) as ArrayRef;
+fn column(field: &FieldRef, partition: usize, records: &[SourceRecord]) -> ArrayRef {
+    let numbers = |get: fn(&SourceRecord) -> i64| Arc::new(Int64Array::from_iter_values(records.iter().map(get))) as ArrayRef;
     match field.name().as_str() {
         "id" => numbers(|record| record.id),
         "k" => numbers(|record| record.k),
         "v" => numbers(|record| record.v),
-        "item" => numbers(Record::item),
+        "item" => numbers(SourceRecord::item),
         "__stamp" => Arc::new(BinaryViewArray::from_iter_values(records.iter().map(|record| {
             let mut stamp = RecordStamp::default();
             stamp.partition = partition as u64;

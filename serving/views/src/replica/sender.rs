@@ -27,19 +27,19 @@ pub struct ReplicaStream {
     /// By [`Read`].
     sent: [Option<VersionNote>; 2],
     /// What is left of the current version.
-    parts: VecDeque<Part>,
+    parts: VecDeque<ViewPart>,
     note: Option<Note>,
-    reading: Option<JoinHandle<Result<(Part, Vec<u8>)>>>,
+    reading: Option<JoinHandle<Result<(ViewPart, Vec<u8>)>>>,
 }
 
-struct Part {
+struct ViewPart {
     number: usize,
     before: Levels,
     after: Levels,
     scan: Scan,
 }
 
-impl Part {
+impl ViewPart {
     fn read(mut self) -> Result<(Self, Vec<u8>)> {
         let block = self.scan.read(self.after.since(&self.before), usize::MAX)?.seal();
         let bytes = block.map(|block| frame::rows(self.number, &block));
@@ -131,7 +131,12 @@ impl ReplicaStream {
             let after = content.ok().map(|content| content.orders[0].clone());
             let before =
                 if note.is_committed { last.clone() } else { std::mem::replace(last, after.clone().unwrap_or_default()) };
-            self.parts.extend(after.map(|after| Part { number, before, after, scan: Scan::of_changes(vec![with_prefix(&[])]) }));
+            self.parts.extend(after.map(|after| ViewPart {
+                number,
+                before,
+                after,
+                scan: Scan::of_changes(vec![with_prefix(&[])]),
+            }));
         }
 
         self.sent[read as usize] = Some(note.clone());

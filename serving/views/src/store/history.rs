@@ -17,7 +17,7 @@ const ABSENCE_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The net changes of one epoch or checkpoint.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct HistoryStep {
     pub time: u64,
     pub changes: Arc<Run>,
     /// Of the view after the changes.
@@ -25,7 +25,7 @@ pub(crate) struct Step {
     published: Instant,
 }
 
-impl Step {
+impl HistoryStep {
     pub fn new(time: u64, changes: Arc<Run>, digest: u64) -> Self {
         Self { time, changes, digest, published: Instant::now() }
     }
@@ -42,7 +42,7 @@ pub(crate) struct Past {
 pub(crate) struct History {
     start: u64,
     start_digest: u64,
-    steps: VecDeque<Step>,
+    steps: VecDeque<HistoryStep>,
     memory_bytes: usize,
     disk_bytes: usize,
     pub last_followed: u64,
@@ -61,7 +61,7 @@ impl History {
     /// Without `changes` it begins anew.
     pub fn advance(&mut self, time: u64, changes: Option<Arc<Run>>, digest: u64) {
         match changes {
-            Some(changes) => self.push(Step::new(time, changes, digest)),
+            Some(changes) => self.push(HistoryStep::new(time, changes, digest)),
             None => self.restart(time, digest),
         }
     }
@@ -76,7 +76,7 @@ impl History {
         self.steps.back().map_or(self.start(), |step| (step.time, step.digest))
     }
 
-    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+    pub fn steps(&self) -> impl Iterator<Item = &HistoryStep> {
         self.steps.iter()
     }
 
@@ -113,7 +113,7 @@ impl History {
             .any(|time| (self.start..oldest.time).contains(&time.load(Ordering::Relaxed)))
     }
 
-    pub fn push(&mut self, step: Step) {
+    pub fn push(&mut self, step: HistoryStep) {
         if !step.changes.is_empty() {
             self.memory_bytes += STEP_BYTES + step.changes.memory_bytes();
             self.disk_bytes += step.changes.disk_bytes();
@@ -131,7 +131,7 @@ impl History {
     }
 
     /// The view's digest at `time`, and the next step if there is one. `None` if changes after `time` were dropped.
-    pub fn at(&self, time: u64) -> Option<(u64, Option<&Step>)> {
+    pub fn at(&self, time: u64) -> Option<(u64, Option<&HistoryStep>)> {
         let next = self.steps.partition_point(|step| step.time <= time);
         let digest = next.checked_sub(1).map_or(self.start_digest, |last| self.steps[last].digest);
         (time >= self.start).then(|| (digest, self.steps.get(next)))

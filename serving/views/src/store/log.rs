@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, Frame};
-use super::history::{History, Past, Step};
+use super::history::{History, HistoryStep, Past};
 use super::levels::Levels;
 use super::run::{Run, RunBuilder};
 use super::space::{Space, available_bytes};
@@ -107,7 +107,7 @@ impl Logs {
     }
 
     /// Returns `false` if the log must be written anew instead.
-    pub fn append(&mut self, view: u64, step: &Step, followed_at: u64) -> Result<bool, Failure> {
+    pub fn append(&mut self, view: u64, step: &HistoryStep, followed_at: u64) -> Result<bool, Failure> {
         let Some((file, bytes_max)) = self.files.get_mut(&view) else { return Ok(false) };
         let bytes = file.stream_position()? + step.changes.bytes() as u64;
         if bytes > *bytes_max || bytes > available_bytes(&self.folder) as u64 / 2 {
@@ -151,7 +151,7 @@ impl Logs {
     }
 }
 
-fn write_step(file: &mut File, step: &Step, followed_at: u64) -> io::Result<()> {
+fn write_step(file: &mut File, step: &HistoryStep, followed_at: u64) -> io::Result<()> {
     write_run(file, &step.changes, &Note::Step { time: step.time, digest: step.digest, followed_at })
 }
 
@@ -201,7 +201,7 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
                 if has_rows {
                     rows.add(changes.clone(), space).inspect_err(|error| warn(&error.message)).ok()?;
                 }
-                history.push(Step::new(time, changes, digest));
+                history.push(HistoryStep::new(time, changes, digest));
                 history.last_followed = followed_at;
             }
         }

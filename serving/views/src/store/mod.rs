@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::block::Entry;
 use self::decoded::DecodedSteps;
-pub(crate) use self::history::Step;
+pub(crate) use self::history::HistoryStep;
 use self::history::{History, Past};
 use self::order::{Decoder, Order};
 use self::run::Run;

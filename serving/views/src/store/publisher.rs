@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 
-use super::history::{Past, Step};
+use super::history::{HistoryStep, Past};
 use super::log::{Failure, Logs};
 use super::merge::{ALL, Sum};
 use super::run::{Run, RunBuilder};
@@ -136,7 +136,7 @@ impl Publisher {
             return Ok(());
         };
 
-        let step = changes.map(|changes| Step::new(head.time, changes.clone(), content.digest));
+        let step = changes.map(|changes| HistoryStep::new(head.time, changes.clone(), content.digest));
         match step.map_or(Ok(false), |step| logs.append(identity, &step, followed_at)) {
             Ok(true) => Ok(()),
             Ok(false) => {

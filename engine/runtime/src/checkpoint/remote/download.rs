@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::bucket::Bucket;
 use super::files::{Progress, create, digest, in_parallel};
-use super::log::{Entry, Log, Record, in_use};
+use super::log::{Entry, Log, VolumeRecord, in_use};
 use super::mirror::{is_of_tables, is_piece};
 use crate::checkpoint::stored::StoredCheckpoint;
 use crate::checkpoint::{damaged, unusable};
@@ -64,7 +64,7 @@ struct Volume<'a> {
     worker: usize,
     log: Log<'a>,
     sequence: u64,
-    record: Record,
+    record: VolumeRecord,
 }
 
 fn newest_records<'a>(bucket: &Bucket<'a>, purpose: Purpose) -> Result<Vec<Volume<'a>>> {

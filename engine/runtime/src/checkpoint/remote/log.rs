@@ -28,7 +28,7 @@ const READ_ATTEMPTS_MAX: usize = 10;
 
 /// The state of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct VolumeRecord {
     format: u32,
     /// The session that wrote it.
     pub owner: String,
@@ -38,7 +38,7 @@ pub(super) struct Record {
     pub files: BTreeMap<String, Entry>,
 }
 
-impl Record {
+impl VolumeRecord {
     pub(super) fn new(owner: &str, run: u64, files: BTreeMap<String, Entry>) -> Self {
         Self { format: FORMAT, owner: owner.to_owned(), run, files }
     }
@@ -96,9 +96,9 @@ impl<'a> Log<'a> {
     }
 
     /// The newest record and its number; 0 if there is none.
-    pub(super) fn newest(&self) -> Result<(u64, Record)> {
+    pub(super) fn newest(&self) -> Result<(u64, VolumeRecord)> {
         for _ in 0..READ_ATTEMPTS_MAX {
-            let Some(sequence) = self.sequences()?.pop() else { return Ok((0, Record::default())) };
+            let Some(sequence) = self.sequences()?.pop() else { return Ok((0, VolumeRecord::default())) };
             if let Some(bytes) = self.records.read(&name(sequence))? {
                 return self.decode(sequence, &bytes).map(|record| (sequence, record));
             }
@@ -106,7 +106,7 @@ impl<'a> Log<'a> {
         Err(in_use(&self.url))
     }
 
-    fn decode(&self, sequence: u64, bytes: &[u8]) -> Result<Record> {
+    fn decode(&self, sequence: u64, bytes: &[u8]) -> Result<VolumeRecord> {
         let damaged = |because: String| damaged(Path::new(self.records.url()), &name(sequence), &because);
         let Format { format } = decode(bytes).map_err(damaged)?;
         if format > FORMAT {
@@ -115,7 +115,7 @@ impl<'a> Log<'a> {
                 .hint("resume with the version of Tiderace that wrote it, or a later one"));
         }
 
-        let record: Record = decode(bytes).map_err(damaged)?;
+        let record: VolumeRecord = decode(bytes).map_err(damaged)?;
         match record.files.iter().find(|(path, entry)| !is_plain(path) || !entry.object().is_none_or(is_plain)) {
             Some((path, _)) => Err(damaged(format!("invalid entry for `{path}`"))),
             None => Ok(record),
@@ -123,7 +123,7 @@ impl<'a> Log<'a> {
     }
 
     /// Returns false if another process has written this record or a later one.
-    pub(super) fn append(&self, sequence: u64, record: &Record) -> Result<bool> {
+    pub(super) fn append(&self, sequence: u64, record: &VolumeRecord) -> Result<bool> {
         let failed = |because: &str| unusable(Path::new(&self.url), &because);
         let bytes = encode(record, Form::Dense).map_err(|because| failed(&because))?;
         if !self.records.create(&name(sequence), bytes)? {
@@ -185,7 +185,7 @@ mod tests {
     fn a_paused_writer_cannot_commit_a_record_that_was_cleaned_up() {
         let bucket = Bucket::of_store("s3://bucket", ObjectCheckpointStore::in_memory(), Code::CheckpointFailed, &|_| {});
         let log = Log::of(&bucket, 0);
-        let record = |owner| Record::new(owner, 1, BTreeMap::new());
+        let record = |owner| VolumeRecord::new(owner, 1, BTreeMap::new());
         assert!(log.append(1, &record("paused")).unwrap());
         assert!(log.append(2, &record("successor")).unwrap());
         assert!(!log.append(2, &record("paused")).unwrap());

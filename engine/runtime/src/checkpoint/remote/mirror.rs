@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::files::{Progress, digest, in_parallel, is_plain};
-use super::log::{Entry, Log, Record};
+use super::log::{Entry, Log, VolumeRecord};
 use crate::checkpoint::unusable;
 use crate::error::Result;
 
@@ -43,7 +43,7 @@ pub(super) struct Mirror {
 #[derive(Debug, Default)]
 struct State {
     sequence: u64,
-    recorded: Record,
+    recorded: VolumeRecord,
     files: Files,
     /// The objects of this and earlier runs that haven't been removed.
     objects: BTreeSet<String>,
@@ -93,7 +93,7 @@ impl Mirror {
             }
 
             let sequence = newest + 1;
-            let recorded = Record::new(session, run, found.files);
+            let recorded = VolumeRecord::new(session, run, found.files);
             if self.log.append(sequence, &recorded)? {
                 self.claim.store(sequence, Ordering::Relaxed);
                 let is_earlier =

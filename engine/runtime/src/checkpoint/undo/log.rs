@@ -40,7 +40,7 @@ pub(crate) struct UndoLog {
 
 /// Where a record's payload is.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct UndoRecord {
     path: PathBuf,
     offset: u64,
     bytes: u32,
@@ -58,7 +58,7 @@ impl UndoLog {
     }
 
     /// The records since the checkpoint, oldest first.
-    pub(super) fn records(&self) -> Result<Vec<Record>> {
+    pub(super) fn records(&self) -> Result<Vec<UndoRecord>> {
         let files = self.files()?;
         let newest = files.last().map(|(run, _)| *run);
         let mut records = Vec::new();
@@ -69,7 +69,7 @@ impl UndoLog {
     }
 
     /// Reads rows of `schema` with their flag.
-    pub(super) fn read(&self, record: &Record, schema: &Schema) -> Result<RecordBatch> {
+    pub(super) fn read(&self, record: &UndoRecord, schema: &Schema) -> Result<RecordBatch> {
         let damaged = |because| damaged(&record.path, "", because);
         let payload = record.payload().map_err(|error| self.failed(&error))?.ok_or_else(|| damaged("checksum mismatch"))?;
         let rows = StreamReader::try_new(payload.as_slice(), None).ok().and_then(|mut stream| stream.next()?.ok());
@@ -199,7 +199,7 @@ pub(crate) fn correcting_markers(folder: &Path) -> Vec<(PathBuf, u64)> {
     fs::read_dir(folder).into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
-impl Record {
+impl UndoRecord {
     /// `None` if the checksum doesn't match.
     fn payload(&self) -> io::Result<Option<Vec<u8>>> {
         let mut payload = vec![0; self.bytes as usize];
@@ -222,7 +222,7 @@ fn write(file: &mut File, rows: &RecordBatch) -> io::Result<()> {
 }
 
 /// Lists a file's records. The last may be torn; its rows were never written, as they wait for it to be durable.
-fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
+fn scan(path: &Path, records: &mut Vec<UndoRecord>) -> io::Result<()> {
     let file = File::open(path)?;
     let mut offset = HEADER_BYTES;
     let length = file.metadata()?.len();
@@ -230,7 +230,7 @@ fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
         let mut header = [[0; 4]; 2];
         file.read_exact_at(header.as_flattened_mut(), offset - HEADER_BYTES)?;
         let [bytes, checksum] = header.map(u32::from_le_bytes);
-        let record = Record { path: path.to_owned(), offset, bytes, checksum };
+        let record = UndoRecord { path: path.to_owned(), offset, bytes, checksum };
         let end = offset + u64::from(bytes);
         if bytes == 0 || end > length || end == length && record.payload()?.is_none() {
             break;

@@ -64,7 +64,7 @@ enum Ending {
 
 /// What a source of a lockstep group can do next. The group does the least of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub enum SourceStep {
     /// A reader was stopped. What the others have read beyond that point is in no position, and is read again.
     Stop,
     Wait,
@@ -86,7 +86,7 @@ pub struct SourceStage {
     source: SourceRef,
     input: Input,
     /// What its lockstep group does in this turn; `None` outside of a group.
-    step: Option<Step>,
+    step: Option<SourceStep>,
     chain: Option<FusedChain>,
     watermark_spec: Option<WatermarkSpec>,
     splits: SplitWatermarks,
@@ -408,25 +408,25 @@ impl SourceStage {
     }
 
     /// What it could do next as a member of a lockstep group.
-    pub fn next_step(&mut self) -> Step {
-        let Input::Io(io) = &mut self.input else { return Step::Wait };
+    pub fn next_step(&mut self) -> SourceStep {
+        let Input::Io(io) = &mut self.input else { return SourceStep::Wait };
         let next = io.ring.peek();
         io.was_empty = next.is_err();
         match next {
-            Ok(IoMessage::End(Ending::Stopped)) => Step::Stop,
-            Ok(_) => Step::Take,
-            Err(_) => Step::Wait,
+            Ok(IoMessage::End(Ending::Stopped)) => SourceStep::Stop,
+            Ok(_) => SourceStep::Take,
+            Err(_) => SourceStep::Wait,
         }
     }
 
     /// Sets what the next poll does.
-    pub fn set_step(&mut self, step: Step) {
+    pub fn set_step(&mut self, step: SourceStep) {
         self.step = Some(step);
     }
 
     /// Whether its group advances in this turn, so that it must be polled even without room downstream.
     pub fn must_poll(&self) -> bool {
-        self.step.is_some_and(|step| step != Step::Wait)
+        self.step.is_some_and(|step| step != SourceStep::Wait)
     }
 
     /// Takes about `rows_max` rows.

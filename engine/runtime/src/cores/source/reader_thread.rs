@@ -17,7 +17,7 @@ use crate::ids::{CoreId, SplitId};
 use crate::wake::Wake;
 
 use super::poll_size::rows_to_ask;
-use super::{Ending, Step};
+use super::{Ending, SourceStep};
 
 /// Messages about held splits that may wait for a reader's thread.
 const HOLDS_MAX: usize = 4;
@@ -152,16 +152,16 @@ impl IoReader {
 
     pub(super) fn take(
         &mut self,
-        step: Option<Step>,
+        step: Option<SourceStep>,
         rows_max: usize,
         events: &mut Vec<SourceEvent>,
         reports: &mut Reports,
         position: &mut Option<SharedPosition>,
     ) -> IoTaken {
         match step {
-            Some(Step::Stop) => return IoTaken::End(Ending::Stopped),
-            Some(Step::Wait) => return IoTaken::Nothing,
-            Some(Step::Take) | None => {}
+            Some(SourceStep::Stop) => return IoTaken::End(Ending::Stopped),
+            Some(SourceStep::Wait) => return IoTaken::Nothing,
+            Some(SourceStep::Take) | None => {}
         }
 
         let mut rows = 0;
