@@ -30,8 +30,8 @@ pub struct Config {
     pub checkpoint: u64,
     /// How long a peer may be silent before its link is lost and it counts as missing.
     pub link_timeout: Duration,
-    /// Set if the job's state is in a bucket or has copies: how long a worker may be gone before another one gets its seat. A volume that was
-    /// emptied or is outdated then makes the workers form a new group, see [`Node::renew`](crate::Node::renew).
+    /// Set if the job's state is in a bucket or has copies: how long a worker may be gone before another one gets its lease. A
+    /// volume that was emptied or is outdated then makes the workers form a new group, see [`Node::renew`](crate::Node::renew).
     pub failover_timeout: Option<Duration>,
     /// How long a worker that answers may have a [`Fault`](crate::Fault), and may take to store a copy. By default that is the
     /// failover timeout, but at least a few seconds.

@@ -29,7 +29,7 @@ pub(crate) struct Context {
     /// The newest checkpoint on the volume when the node started.
     pub checkpoint: u64,
     pub timeout: Duration,
-    /// `None` if seats don't move.
+    /// `None` if leases don't move.
     pub failover_timeout: Option<Duration>,
     pub fault_timeout: Option<Duration>,
     pub copies: Option<Arc<dyn CopyStore>>,
@@ -50,7 +50,7 @@ pub(crate) struct Context {
     /// Notified when a greeting was answered or has failed.
     pub greeted: Notify,
     /// Notified when a worker's readiness, a lease or the leader has changed.
-    pub seats_may_move: Notify,
+    pub leases_may_move: Notify,
     /// Set once it is durable.
     pub group: OnceLock<Group>,
     pub store: OnceLock<Store>,

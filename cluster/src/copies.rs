@@ -23,8 +23,8 @@ pub trait CopyStore: fmt::Debug + Send + Sync {
     /// Handles a message of another worker. Blocks.
     fn answer(&self, message: &[u8]) -> Vec<u8>;
 
-    /// Whether `worker` is known to have a current copy of a seat's volume. Must not block.
-    fn has_copy(&self, seat: usize, worker: usize) -> bool;
+    /// Whether `host` is known to have a current copy of the volume of `worker`. Must not block.
+    fn has_copy(&self, worker: usize, host: usize) -> bool;
 }
 
 pub(crate) fn send(

@@ -1,5 +1,5 @@
-//! The leader gives each seat to a process that can run it. Only its view of the workers counts: it has a majority, so workers
-//! that cannot reach each other don't take each other's seats.
+//! The leader gives each worker's lease to a process that can run it. Only its view of the workers counts: it has a majority, so
+//! workers that cannot reach each other don't take each other's leases.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer time between two polls means that this process was paused, so the silence of its peers proves nothing.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// Which seats a process can run.
+/// Which workers a process can run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Readiness {
     /// None yet.
@@ -44,7 +44,7 @@ impl Readiness {
 }
 
 /// Passes assignments to `commit` whenever this worker leads, and calls `resign` if its followers cannot reach it.
-pub(crate) async fn assign_seats<F: Future>(
+pub(crate) async fn assign_leases<F: Future>(
     context: &Context,
     commit: impl Fn(Proposal) -> F,
     resign: impl AsyncFn(),
@@ -56,7 +56,7 @@ pub(crate) async fn assign_seats<F: Future>(
     let mut polled = Instant::now();
     loop {
         let pause = if judge.is_some() { POLL_INTERVAL } else { PAUSE_MIN / 4 };
-        let _ = timeout(pause, context.seats_may_move.notified()).await;
+        let _ = timeout(pause, context.leases_may_move.notified()).await;
         if std::mem::replace(&mut polled, Instant::now()).elapsed() > PAUSE_MIN {
             awake_since = polled;
             judge = None;
@@ -101,12 +101,12 @@ pub(crate) async fn assign_seats<F: Future>(
             && reports.iter().any(|report| report.unreachable.contains(&own));
         lock(&context.status).excluded = excluded;
 
-        let has_copy = |seat, worker| context.copies.as_ref().is_some_and(|copies| copies.has_copy(seat, worker));
+        let has_copy = |worker, host| context.copies.as_ref().is_some_and(|copies| copies.has_copy(worker, host));
         let next = state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers));
         if let Some(proposal) = next {
             let _ = timeout(COMMIT_TIMEOUT, commit(proposal)).await;
             if context.log.state().leases != state.leases {
-                context.seats_may_move.notify_one();
+                context.leases_may_move.notify_one();
             }
         } else if is_cut_off {
             resign().await;
@@ -114,7 +114,8 @@ pub(crate) async fn assign_seats<F: Future>(
     }
 }
 
-/// Until a start has a checkpoint, the seat of an `absent` worker can only go to the one that has the files that were prepared for it.
+/// Until a start has a checkpoint, the lease of an `absent` worker can only go to the one that has the files that were prepared
+/// for it.
 fn of_absent(state: &State, absent: &BTreeMap<usize, usize>, workers: &[Presence]) -> Option<Proposal> {
     if state.has_checkpointed || absent.is_empty() {
         return None;
@@ -130,7 +131,7 @@ fn of_absent(state: &State, absent: &BTreeMap<usize, usize>, workers: &[Presence
         }
     }
 
-    let has_files = |seat: usize, worker: usize| absent.get(&seat) == Some(&worker);
+    let has_files = |worker: usize, host: usize| absent.get(&worker) == Some(&host);
     let next = state.next_assignment_by(&workers, &has_files);
     next.filter(|next| matches!(next.command, Command::Assign(lease) if has_files(next.worker.into(), lease.worker.into())))
 }

@@ -317,7 +317,7 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             state.is_leaving = answer.greeting.is_leaving;
             state.asked = asked;
             if state.answer.as_ref().is_none_or(|before| before.greeting.readiness != answer.greeting.readiness) {
-                context.seats_may_move.notify_one();
+                context.leases_may_move.notify_one();
             }
 
             if state.answer.replace(answer).is_none() {

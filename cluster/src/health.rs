@@ -105,7 +105,7 @@ impl Judge {
         judge
     }
 
-    /// Returns the workers whose seats should run elsewhere, and changes their presence so that they do.
+    /// Returns the workers that should run elsewhere, and changes their presence so that they do.
     pub fn judge(&mut self, now: Instant, state: &State, reports: &[Report], presences: &mut [Presence]) -> Vec<(usize, Fault)> {
         if !state.allows_takeover() {
             *self = Self::new(self.leader, self.workers.len(), self.timeout, &[], now);
@@ -153,8 +153,10 @@ impl Judge {
         let is_needed = |worker: usize| !is_quorum(all.len(), fit.iter().copied().filter(|other| *other != worker));
         let is_due = self.is_past_deadline(now, state, reports);
 
-        // A seat that is late on a second worker is slow by itself.
-        if let Some(worker) = state.awaited().find(|seat| is_due && fit.contains(seat) && !is_moved(*seat) && !is_needed(*seat)) {
+        // A worker that is late on a second host is slow by itself.
+        if let Some(worker) =
+            state.awaited().find(|worker| is_due && fit.contains(worker) && !is_moved(*worker) && !is_needed(*worker))
+        {
             self.exclude(worker, Fault::Late, now);
             self.barrier = None;
             self.deadline = WAIT_MAX.min(self.deadline * 2);
@@ -187,7 +189,7 @@ impl Judge {
     /// Whether most workers have waited too long for the rest of a checkpoint, and no known trouble explains that.
     fn is_past_deadline(&mut self, now: Instant, state: &State, reports: &[Report]) -> bool {
         let is_explained = reports.iter().any(|report| report.health.fault.is_some())
-            || state.awaited().any(|seat| reports[seat].health.waits_for_connector);
+            || state.awaited().any(|worker| reports[worker].health.waits_for_connector);
         let is_awaited = state.started_us.is_some() && state.phase != Phase::Publish && state.waiting_count() * 2 > reports.len();
 
         let barrier = (state.run, state.version(), state.phase);

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::greeting::{Identity, Process, keep_greeting};
-use crate::links::{LinkNetwork, SeatNetwork};
+use crate::links::{LinkNetwork, WorkerNetwork};
 use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::server::Server;
@@ -97,17 +97,17 @@ impl Node {
         self.settings.is_some() && matches!(self.context.failure.get(), Some(Error::StateLost(_)))
     }
 
-    /// Tells the leader which seats this process can run.
+    /// Tells the leader which workers this process can run.
     pub fn set_readiness(&self, readiness: Readiness) {
         if std::mem::replace(&mut *lock(&self.context.readiness), readiness) != readiness {
             for peer in self.context.others() {
                 peer.greet.notify_one();
             }
-            self.context.seats_may_move.notify_one();
+            self.context.leases_may_move.notify_one();
         }
     }
 
-    /// Tells the leader to give this process's seat to another at once, as it is about to exit.
+    /// Tells the leader to give this process's lease to another at once, as it is about to exit.
     pub fn hand_over(&self) {
         self.context.is_leaving.store(true, Ordering::Relaxed);
         self.set_readiness(Readiness::Starting);
@@ -174,7 +174,7 @@ impl Node {
         *lock(&self.context.health) = health;
     }
 
-    /// How long a worker that answers must have a [`Fault`](crate::Fault) before it loses its seat: the failover timeout, but at
+    /// How long a worker that answers must have a [`Fault`](crate::Fault) before it loses its lease: the failover timeout, but at
     /// least a few seconds.
     #[must_use]
     pub fn fault_timeout(&self) -> Duration {
@@ -199,10 +199,10 @@ impl Node {
         self.network_of(self.context.identity.ordinal)
     }
 
-    /// The links of a seat that this process holds.
+    /// The links of a worker that this process runs.
     #[must_use]
-    pub fn network_of(&self, seat: usize) -> Arc<dyn Network> {
-        Arc::new(SeatNetwork { network: self.network.clone(), seat })
+    pub fn network_of(&self, worker: usize) -> Arc<dyn Network> {
+        Arc::new(WorkerNetwork { network: self.network.clone(), worker })
     }
 
     /// How many processes have started on this volume, including this one.
@@ -323,7 +323,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         tls: peers.as_ref().map(|peers| peers.tls.clone()),
         peers: addresses.enumerate().map(|(ordinal, address)| Peer::new(ordinal, address.clone())).collect(),
         greeted: Notify::new(),
-        seats_may_move: Notify::new(),
+        leases_may_move: Notify::new(),
         group: volume.group(&identity).map(OnceLock::from).unwrap_or_default(),
         store: OnceLock::new(),
         raft: OnceLock::new(),
@@ -334,7 +334,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
     };
 
     if let Some(own) = context.peers.get(ordinal) {
-        // Two seats in this process are linked through its own port.
+        // Two workers in this process are linked through its own port.
         own.state().advertised = context.advertise;
     }
 

@@ -35,7 +35,8 @@ pub(crate) const LINK_PATH: &str = "/link";
 pub(crate) const GROUP_HEADER: &str = "tiderace-group";
 pub(crate) const TARGET_HEADER: &str = "tiderace-to";
 pub(crate) const SOURCE_HEADER: &str = "tiderace-from";
-pub(crate) const SEAT_HEADER: &str = "tiderace-seat";
+/// The worker at the far end of a link, which the process of [`TARGET_HEADER`] runs.
+pub(crate) const LINK_END_HEADER: &str = "tiderace-seat";
 pub(crate) const RUN_HEADER: &str = "tiderace-run";
 pub(crate) const LINK_PROTOCOL: &str = "tiderace-link";
 
@@ -166,9 +167,9 @@ impl Server {
             }
             LINK_PATH => {
                 self.check_group(&request, address)?;
-                let seat = |name| parse_header(&request, name).filter(|seat: &usize| *seat < self.context.identity.workers);
+                let worker = |name| parse_header(&request, name).filter(|worker: &usize| *worker < self.context.identity.workers);
                 let (Some(source), Some(target), Some(run)) =
-                    (seat(SOURCE_HEADER), seat(SEAT_HEADER), parse_header(&request, RUN_HEADER))
+                    (worker(SOURCE_HEADER), worker(LINK_END_HEADER), parse_header(&request, RUN_HEADER))
                 else {
                     return Err(self.bad_request(address, "its request lacks the worker or run number"));
                 };

@@ -21,7 +21,7 @@ use super::frame::{self, HEADER_BYTES};
 use super::{CLAIM_TIMEOUT, Counters, queue};
 use crate::client::{self, Stream};
 use crate::context::Context;
-use crate::server::{LINK_PATH, LINK_PROTOCOL, RUN_HEADER, SEAT_HEADER, SOURCE_HEADER};
+use crate::server::{LINK_END_HEADER, LINK_PATH, LINK_PROTOCOL, RUN_HEADER, SOURCE_HEADER};
 
 /// Small frames are collected into writes of this size, if they are already queued.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -35,10 +35,10 @@ pub(super) struct Link {
     pub context: Arc<Context>,
     pub counters: Arc<Counters>,
     pub run: u64,
-    /// The seats at its two ends.
+    /// The workers at its two ends.
     pub own: usize,
     pub peer: usize,
-    /// The worker whose process runs the peer's seat.
+    /// The worker whose process runs the peer.
     pub host: usize,
     pub receiver: Arc<dyn Receiver>,
     pub closed: CancellationToken,
@@ -84,7 +84,7 @@ impl Link {
         self.context.group.get()?;
         let request = client::request(&self.context, self.host, LINK_PATH)
             .header(SOURCE_HEADER, self.own)
-            .header(SEAT_HEADER, self.peer)
+            .header(LINK_END_HEADER, self.peer)
             .header(RUN_HEADER, self.run)
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, LINK_PROTOCOL);

@@ -1,4 +1,4 @@
-//! The links that carry rows: one connection for each pair of seats and run. The seat with the lower ordinal dials.
+//! The links that carry rows: one connection for each pair of workers and run. The worker with the lower ordinal dials.
 
 pub(crate) mod frame;
 mod link;
@@ -30,10 +30,10 @@ pub(crate) struct Counters {
     pub received_frames: AtomicU64,
 }
 
-/// The links of a seat's newest run that wait for a peer to dial.
+/// The links of a worker's newest run that wait for a peer to dial.
 struct Expected {
     run: u64,
-    /// By the peer's seat.
+    /// By peer.
     slots: BTreeMap<usize, oneshot::Sender<OnUpgrade>>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct LinkNetwork {
     context: Arc<Context>,
     /// `None` if there are no peers.
     runtime: Option<Handle>,
-    /// By seat.
+    /// By worker.
     expected: watch::Sender<BTreeMap<usize, Expected>>,
     /// Closes all links.
     closed: CancellationToken,
@@ -61,16 +61,18 @@ impl LinkNetwork {
         self.runtime.as_ref()
     }
 
-    /// Returns where to hand the connection of the seat `source` to the seat `target` for this run, at most once.
+    /// Returns where to hand the connection of the worker `source` to the worker `target` for this run, at most once.
     pub async fn claim(&self, run: u64, source: usize, target: usize) -> Option<oneshot::Sender<OnUpgrade>> {
-        let mut seats = self.expected.subscribe();
-        let is_in_run = |seats: &BTreeMap<usize, Expected>| seats.get(&target).is_some_and(|expected| expected.run == run);
-        tokio::time::timeout(CLAIM_TIMEOUT, async { seats.wait_for(is_in_run).await.is_ok() }).await.ok()?;
+        let mut workers = self.expected.subscribe();
+        let is_in_run = |workers: &BTreeMap<usize, Expected>| workers.get(&target).is_some_and(|expected| expected.run == run);
+        tokio::time::timeout(CLAIM_TIMEOUT, async { workers.wait_for(is_in_run).await.is_ok() }).await.ok()?;
 
         let mut slot = None;
-        self.expected.send_if_modified(|seats| {
-            slot =
-                seats.get_mut(&target).filter(|expected| expected.run == run).and_then(|expected| expected.slots.remove(&source));
+        self.expected.send_if_modified(|workers| {
+            slot = workers
+                .get_mut(&target)
+                .filter(|expected| expected.run == run)
+                .and_then(|expected| expected.slots.remove(&source));
             false
         });
 
@@ -84,17 +86,17 @@ impl LinkNetwork {
     }
 }
 
-/// The network as one seat uses it.
+/// The network as one worker uses it.
 #[derive(Debug)]
-pub(crate) struct SeatNetwork {
+pub(crate) struct WorkerNetwork {
     pub network: Arc<LinkNetwork>,
-    pub seat: usize,
+    pub worker: usize,
 }
 
-impl Network for SeatNetwork {
+impl Network for WorkerNetwork {
     fn connect(&self, run: u64, receiver: Arc<dyn Receiver>) -> Arc<dyn Links> {
         let network = &self.network;
-        let own = self.seat;
+        let own = self.worker;
         let closed = network.closed.child_token();
 
         let mut queues: Vec<_> = network.context.peers.iter().map(|_| None).collect();
@@ -126,7 +128,7 @@ impl Network for SeatNetwork {
                 });
             }
 
-            network.expected.send_modify(|seats| drop(seats.insert(own, Expected { run, slots })));
+            network.expected.send_modify(|workers| drop(workers.insert(own, Expected { run, slots })));
         }
 
         Arc::new(RunLinks { queues, is_closed: AtomicBool::new(false), closed })

@@ -57,7 +57,7 @@ pub(crate) async fn run(context: &Arc<Context>, store: Store) -> Result<Infallib
         error = follow(context, raft, &store, &leader) => Err(error),
         never = propose(context, raft, leaders) => match never {},
         never = elect_first_leader(context, raft) => match never {},
-        never = failover::assign_seats(context, commit, async || resign(raft).await) => match never {},
+        never = failover::assign_leases(context, commit, async || resign(raft).await) => match never {},
     }
 }
 
@@ -125,7 +125,7 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
 
         if let (true, Some((term, worker))) = (is_new, current) {
             last_leader = current;
-            context.seats_may_move.notify_one();
+            context.leases_may_move.notify_one();
             if context.identity.workers > 1 {
                 tracing::info!(term, "worker {worker} is the Raft leader");
             }

@@ -1,4 +1,4 @@
-//! Seats that move, and groups that form anew.
+//! Leases that move, and groups that form anew.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::harness::{Job, logs, wait_for, wait_until};
 use super::peers::group_id;
 
 #[test]
-fn the_seat_of_a_lost_leader_moves_and_returns_within_the_group() {
+fn the_lease_of_a_lost_leader_moves_and_returns_within_the_group() {
     let mut job = Job::with_failover(3);
     job.run(1);
     let lost = job.leader();
@@ -36,7 +36,7 @@ fn emptied_volumes_get_a_new_group_once_all_workers_answer() {
         job.stop(worker);
         fs::remove_dir_all(job.directory(worker)).unwrap();
     }
-    wait_until("both seats to move", || job.node(2).log().state().leases.iter().flatten().all(|lease| lease.worker > 1));
+    wait_until("both leases to move", || job.node(2).log().state().leases.iter().flatten().all(|lease| lease.worker > 1));
     job.start(0);
     for worker in 2..5 {
         wait_for("a refusal", || job.refusal(worker, 0));

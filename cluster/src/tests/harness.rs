@@ -180,7 +180,7 @@ impl Job {
         job
     }
 
-    /// A job whose workers have their own seats. Any that doesn't answer is lost.
+    /// A job whose workers have their own leases. Any that doesn't answer is lost.
     pub fn with_failover(workers: usize) -> Self {
         let mut job = Self { failover_timeout: Some(Duration::from_millis(1)), ..Self::new(workers) };
         job.start_all();
@@ -188,10 +188,10 @@ impl Job {
         job
     }
 
-    /// Renews nodes as a worker does, until all agree that these workers hold the seats.
+    /// Renews nodes as a worker does, until all agree that these workers hold the leases.
     #[track_caller]
     pub fn await_holders(&mut self, workers: &[u16]) -> Arc<State> {
-        wait_for("the seats to move", || {
+        wait_for("the leases to move", || {
             for node in self.nodes.iter_mut().flatten() {
                 if let Some(renewed) = node.renew().unwrap() {
                     *node = renewed;

@@ -15,7 +15,7 @@ struct World {
     reports: Vec<Report>,
     presences: Vec<Presence>,
     now: Instant,
-    /// The seats that don't report their checkpoints.
+    /// The workers that don't report their checkpoints.
     stuck: Vec<usize>,
     excluded: Vec<(usize, Fault)>,
 }
@@ -34,7 +34,8 @@ impl World {
         world
     }
 
-    /// Returns the worker that holds each seat. A checkpoint completes every second, unless a seat is stuck; moving one frees it.
+    /// Returns the worker that holds each lease. A checkpoint completes every second, unless a worker is stuck; moving one frees
+    /// it.
     fn after(&mut self, seconds: u64) -> Vec<u16> {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
@@ -44,13 +45,13 @@ impl World {
             state.started_us = Some(0);
             state.complete += u64::from(self.stuck.is_empty());
 
-            for (seat, member) in state.members.iter_mut().enumerate() {
-                member.has_reported = !self.stuck.is_empty() && !self.stuck.contains(&seat);
+            for (worker, member) in state.members.iter_mut().enumerate() {
+                member.has_reported = !self.stuck.is_empty() && !self.stuck.contains(&worker);
             }
             self.excluded = self.judge.judge(self.now, state, &self.reports, &mut presences);
 
             while let Some(proposal) = state.next_assignment(&presences) {
-                self.stuck.retain(|seat| *seat != usize::from(proposal.worker));
+                self.stuck.retain(|worker| *worker != usize::from(proposal.worker));
                 state.apply(proposal);
             }
         }
@@ -151,7 +152,7 @@ fn a_probation_ends_when_the_worker_is_needed() {
 }
 
 #[test]
-fn a_faulty_worker_keeps_its_seat_if_nobody_can_take_over() {
+fn a_faulty_worker_keeps_its_lease_if_nobody_can_take_over() {
     let mut world = World::new(3);
     world.reports[2].health.fault = Some(Fault::Volume);
     world.stuck = vec![2];

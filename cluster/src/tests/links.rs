@@ -59,15 +59,15 @@ fn pair(job: &Job, run: u64) -> (End, End) {
 }
 
 #[test]
-fn links_follow_the_seats() {
+fn links_follow_the_leases() {
     let mut job = Job::with_failover(3);
     job.run(1);
     job.stop(1);
     job.await_holders(&[0, 2, 2]);
 
-    let ends = [(0, 0), (2, 1), (2, 2)].map(|(worker, seat)| {
+    let ends = [(0, 0), (2, 1), (2, 2)].map(|(host, worker)| {
         let (sender, events) = mpsc::channel();
-        End { links: job.node(worker).network_of(seat).connect(2, Arc::new(Recorder(sender))), events }
+        End { links: job.node(host).network_of(worker).connect(2, Arc::new(Recorder(sender))), events }
     });
     for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2)] {
         ends[from].links.send(to, vec![from as u8, to as u8]);

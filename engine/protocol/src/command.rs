@@ -18,7 +18,7 @@ crate::replicated! {
     /// Identifies one [`Join`] of one process, and with it at most one run.
     #[derive(Copy, Default)]
     pub struct Ticket {
-        /// How many processes have started on the worker's volume; the number of its [`Lease`] if the seat has one.
+        /// How many processes have started on the worker's volume; the number of its [`Lease`] if the worker has one.
         pub incarnation: u64,
         /// A random number of the process. It exposes a volume that was set back and repeats an incarnation.
         pub process: u64,
@@ -71,7 +71,7 @@ crate::replicated! {
         Abort(Cause),
         /// The worker has seen the end of its run, or no longer waits for one.
         Leave,
-        /// Gives the worker's seat its next lease, and aborts the run. The leader proposes it, without a ticket.
+        /// Gives the worker its next lease, and aborts the run. The leader proposes it, without a ticket.
         Assign(Lease),
         /// Completes the part that it has just reported, or one of a checkpoint that it has brought to the run.
         Pieces(Box<Pieces>),
@@ -143,7 +143,7 @@ crate::replicated! {
         Left,
         /// The worker has joined again.
         Restarted,
-        /// Its seat has moved to this worker.
+        /// Its lease has moved to this worker.
         Moved(u16),
     }
 }

@@ -1,15 +1,15 @@
 //! Which process does each worker's part of a job whose volumes are in a bucket, or have copies on other workers.
 //!
-//! A worker's part, with its cores, vnodes, partitions and outbox, is its *seat*. A lease has no time limit: it ends when the log
+//! A lease covers a worker's cores, vnodes, partitions and outbox. It has no time limit: it ends when the log
 //! has the next one, and the bucket or the copies, and the sinks, fence a holder that doesn't know yet.
 
 use crate::{Command, Outcome, Phase, Proposal, State, StopReason, Ticket};
 
 crate::replicated! {
-    /// The right to run a seat.
+    /// The right to run a worker.
     #[derive(Copy)]
     pub struct Lease {
-        /// Counts the seat's leases from 1. It is the incarnation in the holder's tickets.
+        /// Counts the worker's leases from 1. It is the incarnation in the holder's tickets.
         pub number: u64,
         /// The worker whose process holds it.
         pub worker: u16,
@@ -21,11 +21,11 @@ crate::replicated! {
 /// A worker, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It answers, and can run its own seat.
+    /// It answers, and can run its own worker.
     Ready {
         /// See [`Lease::process`].
         process: u64,
-        /// It can also run the seats of others.
+        /// It can also run other workers.
         takes_guests: bool,
     },
     /// It is not ready, but may be back soon.
@@ -41,7 +41,7 @@ impl State {
         self.next_assignment_by(workers, &|_, _| false)
     }
 
-    /// Like [`Self::next_assignment`]. A lost seat goes to a worker for which `has_copy(seat, worker)` holds, if there is one.
+    /// Like [`Self::next_assignment`]. A lost worker goes to a host for which `has_copy(worker, host)` holds, if there is one.
     #[must_use]
     pub fn next_assignment_by(&self, workers: &[Presence], has_copy: &dyn Fn(usize, usize) -> bool) -> Option<Proposal> {
         // A move would cost the run its last checkpoint.
@@ -49,10 +49,10 @@ impl State {
             return None;
         }
 
-        let seats = || (0..).zip(workers.iter().zip(&self.leases));
-        let returned = seats().find_map(|(seat, (presence, lease))| match *presence {
-            Presence::Ready { process, .. } if lease.is_none_or(|lease| (lease.worker, lease.process) != (seat, process)) => {
-                Some((seat, seat, process))
+        let entries = || (0..).zip(workers.iter().zip(&self.leases));
+        let returned = entries().find_map(|(worker, (presence, lease))| match *presence {
+            Presence::Ready { process, .. } if lease.is_none_or(|lease| (lease.worker, lease.process) != (worker, process)) => {
+                Some((worker, worker, process))
             }
             _ => None,
         });
@@ -61,23 +61,22 @@ impl State {
             let is_orphan = |presence: &Presence, lease: &Option<Lease>| {
                 *presence == Presence::Lost && !lease.is_some_and(|lease| can_stay(&lease, workers))
             };
-            let (seat, _) = seats().find(|(_, (presence, lease))| self.allows_takeover() && is_orphan(presence, lease))?;
-            self.best_heir(workers, |worker| has_copy(seat.into(), worker.into()))
-                .map(|(worker, process)| (seat, worker, process))
+            let (worker, _) = entries().find(|(_, (presence, lease))| self.allows_takeover() && is_orphan(presence, lease))?;
+            self.best_heir(workers, |host| has_copy(worker.into(), host.into())).map(|(host, process)| (worker, host, process))
         };
 
-        let (seat, worker, process) = returned.or_else(taken_over)?;
-        let lease = Lease { number: self.lease_number(usize::from(seat)) + 1, worker, process };
-        Some(Proposal { worker: seat, ticket: Ticket::default(), command: Command::Assign(lease) })
+        let (worker, host, process) = returned.or_else(taken_over)?;
+        let lease = Lease { number: self.lease_number(usize::from(worker)) + 1, worker: host, process };
+        Some(Proposal { worker, ticket: Ticket::default(), command: Command::Assign(lease) })
     }
 
-    /// 0 if the seat has had no lease.
-    pub(crate) fn lease_number(&self, seat: usize) -> u64 {
-        self.leases.get(seat).copied().flatten().map_or(0, |lease| lease.number)
+    /// 0 if the worker has had no lease.
+    pub(crate) fn lease_number(&self, worker: usize) -> u64 {
+        self.leases.get(worker).copied().flatten().map_or(0, |lease| lease.number)
     }
 
-    /// Whether seats may move. Until the first checkpoint, one may need files that were prepared for the start and are not in the
-    /// bucket.
+    /// Whether leases may move. Until the first checkpoint, a worker may need files that were prepared for the start and are not
+    /// in the bucket.
     #[must_use]
     pub fn allows_takeover(&self) -> bool {
         let has_ended = matches!(self.last_outcome, Some(Outcome::Finished | Outcome::Stopped(StopReason::Order(_))));
@@ -90,12 +89,12 @@ impl State {
             _ => None,
         });
         // The last of equal ones, as worker 0 alone serves some sources and sinks.
-        let seats_of = |worker: u16| self.leases.iter().flatten().filter(|lease| lease.worker == worker).count();
-        willing.min_by_key(|(worker, _)| (!has_copy(*worker), seats_of(*worker), u16::MAX - *worker))
+        let leases_of = |worker: u16| self.leases.iter().flatten().filter(|lease| lease.worker == worker).count();
+        willing.min_by_key(|(worker, _)| (!has_copy(*worker), leases_of(*worker), u16::MAX - *worker))
     }
 }
 
-/// Whether the holder of a lost worker's seat still runs it, or may be back soon.
+/// Whether the holder of a lost worker's lease still runs that worker, or may be back soon.
 fn can_stay(lease: &Lease, workers: &[Presence]) -> bool {
     match workers.get(usize::from(lease.worker)) {
         Some(Presence::Ready { process, takes_guests }) => *process == lease.process && *takes_guests,
@@ -112,7 +111,7 @@ mod tests {
 
     const READY: Presence = Presence::Ready { process: 1, takes_guests: true };
 
-    /// Applies all assignments, and returns the worker that holds each seat.
+    /// Applies all assignments, and returns the worker that holds each lease.
     fn settle(state: &mut State, workers: &[Presence]) -> Vec<u16> {
         while let Some(proposal) = state.next_assignment(workers) {
             state.apply(proposal);
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn seats_of_lost_workers_are_spread_and_handed_back() {
+    fn leases_of_lost_workers_are_spread_and_handed_back() {
         let mut state = State::new(5);
         assert_eq!(settle(&mut state, &[READY; 5]), [0, 1, 2, 3, 4]);
         let two_lost = [Lost, Lost, READY, READY, READY];

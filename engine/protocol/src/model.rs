@@ -78,7 +78,7 @@ struct Process {
 enum End {
     Finished,
     StateLost,
-    /// It has learned that its seat has moved.
+    /// It has learned that its lease has moved.
     Replaced,
 }
 

@@ -45,7 +45,7 @@ crate::replicated! {
         pub stop: Option<StopReason>,
         /// How the last run ended.
         pub last_outcome: Option<Outcome>,
-        /// Who runs each seat. All are `None` in a job without failover.
+        /// Who runs each worker. All are `None` in a job without failover.
         pub leases: Vec<Option<Lease>>,
         /// A run of this group has completed a checkpoint.
         pub has_checkpointed: bool,
@@ -126,7 +126,7 @@ pub enum Step<'a> {
     Work(Phase),
     /// Its run is over.
     End(&'a Outcome),
-    /// The log knows a later process of this worker: its seat has moved, or its volume was set back or is in use twice.
+    /// The log knows a later process of this worker: its lease has moved, or its volume was set back or is in use twice.
     Superseded,
 }
 

@@ -1,4 +1,4 @@
-//! Takes a seat over: fences its earlier holders, and makes this worker's copy equal to a current one.
+//! Takes a worker's state over: fences its earlier holders, and makes this worker's copy equal to a current one.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -24,7 +24,7 @@ pub(super) enum Own {
     LastResort,
 }
 
-/// A seat that this worker may run. It is in use until [`Copies::end_use`](super::Copies::end_use).
+/// A worker's state that this process may run on. It is in use until [`Copies::end_use`](super::Copies::end_use).
 pub(super) struct Claimed {
     pub record: CopyRecord,
     pub layout: Layout,
@@ -48,12 +48,12 @@ pub(super) fn claim(link: &Link<'_>, own: Own) -> Outcome<Claimed> {
 
 /// `None`, after a pause, if it is to be tried again.
 pub(super) fn attempt(link: &Link<'_>, own: Own) -> Outcome<Option<Claimed>> {
-    let seat = link.seat;
+    let owner = link.owner;
     let waits_for = match try_claim(link, own) {
         Ok(Ok(claimed)) => return Ok(Some(claimed)),
         Ok(Err(waits_for)) => waits_for,
-        Err(Trouble::Peer(reason)) => format!("a copy of the state of worker {seat} ({reason})"),
-        Err(Trouble::InUse | Trouble::Changed | Trouble::Superseded) => format!("another process to release worker {seat}"),
+        Err(Trouble::Peer(reason)) => format!("a copy of the state of worker {owner} ({reason})"),
+        Err(Trouble::InUse | Trouble::Changed | Trouble::Superseded) => format!("another process to release worker {owner}"),
         Err(trouble) => return Err(trouble),
     };
     link.wait_for(waits_for).map(|()| None)
@@ -69,7 +69,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     // A run finds damage to its tables itself, before it copies anything.
     let is_checked =
         |path: &str| own == Own::Suspect || Kind::of(path) != Kind::Data || link.copies.settings.layout.is_irreplaceable(path);
-    link.copies.check(link.seat, &is_checked).map_err(Trouble::Failed)?;
+    link.copies.check(link.owner, &is_checked).map_err(Trouble::Failed)?;
 
     let link = &Link { generation: survey.next_generation(link.ordinal()), ..*link };
     let survey = Survey::take(link, Operation::Promise)?;
@@ -104,22 +104,22 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     };
 
     let (layout, digests) =
-        link.copies.begin_use(link.seat, link.generation).map_err(Trouble::Failed)?.ok_or(Trouble::Superseded)?;
-    register::write(link, &record, survey.needs_all()).inspect_err(|_| link.copies.end_use(link.seat))?;
+        link.copies.begin_use(link.owner, link.generation).map_err(Trouble::Failed)?.ok_or(Trouble::Superseded)?;
+    register::write(link, &record, survey.needs_all()).inspect_err(|_| link.copies.end_use(link.owner))?;
     Ok(Ok(Claimed { record, layout, digests }))
 }
 
 fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
-    let seat = link.seat;
+    let owner = link.owner;
     let ordinal = link.ordinal();
     let as_it_is = || Ok(Plan::Use(vec![ordinal], BTreeSet::new()));
-    let lost = |why: &str| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(lost(seat, why))) };
+    let lost = |why: &str| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(lost(owner, why))) };
     let record = match survey.finding() {
         _ if survey.answers.get(&ordinal).is_some_and(|standing| standing.is_in_use) => return Err(Trouble::InUse),
-        Finding::Unknown => return Ok(Plan::Wait(asking(seat, survey))),
+        Finding::Unknown => return Ok(Plan::Wait(asking(owner, survey))),
         Finding::New => return as_it_is(),
         // Some volume has kept a record of an earlier time with copies.
-        Finding::Forgotten if seat == ordinal && link.copies.has_unrecorded_state() => return as_it_is(),
+        Finding::Forgotten if owner == ordinal && link.copies.has_unrecorded_state() => return as_it_is(),
         Finding::Forgotten => return lost("most volumes are empty, so it is unknown which copy is current"),
         Finding::Known(record) => record,
     };
@@ -137,13 +137,13 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
     match (sources.is_empty(), current.is_empty()) {
         (false, _) => Ok(Plan::Use(sources, current)),
         (true, false) => {
-            Ok(Plan::Wait(format!("the state of worker {seat}, which is only on {}", workers_text(&Vec::from_iter(current)))))
+            Ok(Plan::Wait(format!("the state of worker {owner}, which is only on {}", workers_text(&Vec::from_iter(current)))))
         }
         (true, true) => match damage.filter(|_| record.current.contains(&ordinal)) {
             // A run could take the damage for an interrupted write, and lose acknowledged rows.
             Some(path) if Kind::of(path) == Kind::Log && own != Own::LastResort => {
                 let file = link.copies.settings.layout.root.join(path);
-                Err(Trouble::Damaged(link.copies.path_of(seat, &file)))
+                Err(Trouble::Damaged(link.copies.path_of(owner, &file)))
             }
             // The run may not need the file, and otherwise names it.
             Some(_) => as_it_is(),
@@ -156,12 +156,12 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
 }
 
 /// What a survey without a finding waits for.
-pub(super) fn asking(seat: usize, survey: &Survey) -> String {
-    format!("{} to tell who has the state of worker {seat}", workers_text(&survey.silent()))
+pub(super) fn asking(owner: usize, survey: &Survey) -> String {
+    format!("{} to tell who has the state of worker {owner}", workers_text(&survey.silent()))
 }
 
-fn lost(seat: usize, why: &str) -> Diagnostic {
-    Diagnostic::new(Code::StateLost, format!("no current copy of the state of worker {seat} is left: {why}"))
+fn lost(owner: usize, why: &str) -> Diagnostic {
+    Diagnostic::new(Code::StateLost, format!("no current copy of the state of worker {owner} is left: {why}"))
         .hint("nothing was changed; attach the original volumes again, or restore the job from a snapshot")
 }
 
@@ -176,7 +176,7 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
     link.call(ordinal, Operation::Unstage, &[])?;
     let ours = link.list(ordinal, is_metadata_only)?;
-    let base = link.copies.standing(link.seat).position;
+    let base = link.copies.standing(link.owner).position;
 
     let mut batch = Batch { base, log_lengths: theirs.log_lengths, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {
@@ -192,12 +192,12 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     let mut upload = Upload::new(*link, ordinal);
     for (path, expected) in theirs.files {
         let (file, digest) = upload.add(expected.bytes, |offset, _| {
-            let seat = link.seat;
+            let owner = link.owner;
             let tenths = done_bytes.get() / total_bytes.div_ceil(10);
             let total = total_bytes.div_ceil(1 << 20);
             link.copies.set_wait(
-                seat,
-                Some(format!("the state of worker {seat} from worker {source}: {} % of {total} MiB", 10 * tenths)),
+                owner,
+                Some(format!("the state of worker {owner} from worker {source}: {} % of {total} MiB", 10 * tenths)),
             );
             let (_, content) = link.call(source, Operation::Fetch { path: path.clone(), offset }, &[])?;
             done_bytes.set(done_bytes.get() + content.len() as u64);
@@ -211,6 +211,6 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     }
 
     upload.commit(batch)?;
-    tracing::info!(bytes = total_bytes, "fetched what was missing of the state of worker {} from worker {source}", link.seat);
+    tracing::info!(bytes = total_bytes, "fetched what was missing of the state of worker {} from worker {source}", link.owner);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The side of the process that runs a seat: it keeps each standby's copy equal to its own files.
+//! The side of the process that runs a worker: it keeps each standby's copy equal to its own files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +25,7 @@ use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint};
 use super::upload::Upload;
 use super::{Copies, register};
 
-/// How often an update starts over, because a file has vanished or the standby has yet to end its own run of the seat.
+/// How often an update starts over, because a file has vanished or the standby has yet to end its own run of that worker.
 const ATTEMPTS_MAX: u32 = 50;
 /// An update that fails sooner is repeated once, as the standby may just have restarted.
 const QUICK_FAILURE: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const QUICK_FAILURE: Duration = Duration::from_secs(1);
 /// noticed by then.
 pub(super) const REMOVAL_DELAY: Duration = Duration::from_secs(3);
 
-/// This process's right to run a seat on its files. Drop it only when no thread can write to them any more.
+/// This process's right to run a worker on its files. Drop it only when no thread can write to them any more.
 #[derive(Debug)]
 pub(crate) struct Claim {
     holder: Arc<Holder>,
@@ -45,7 +45,7 @@ pub(crate) struct Claim {
 pub(super) struct Holder {
     pub copies: Arc<Copies>,
     transport: Arc<dyn Transport>,
-    pub seat: usize,
+    pub owner: usize,
     generation: u64,
     layout: Layout,
     digests: Mutex<Digests>,
@@ -88,28 +88,28 @@ pub(super) type Staged = BTreeMap<String, (Found, u64, Digest)>;
 pub(super) struct Turn<'a>(&'a Holder, Option<State>);
 
 impl Claim {
-    /// Waits until this process has the seat's state, and no other may change it.
+    /// Waits until this process has the worker's state, and no other may change it.
     pub fn take(
         copies: &Arc<Copies>,
         transport: Arc<dyn Transport>,
-        seat: usize,
+        owner: usize,
         is_suspect: bool,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Self> {
-        let link = Link { copies, transport: &*transport, seat, generation: 0, is_cancelled };
+        let link = Link { copies, transport: &*transport, owner, generation: 0, is_cancelled };
         let claimed = claim::claim(&link, if is_suspect { Own::Suspect } else { Own::Trusted });
-        copies.set_wait(seat, None);
+        copies.set_wait(owner, None);
 
-        let Claimed { record, layout, digests } = claimed.map_err(|trouble| trouble.diagnostic(seat))?;
+        let Claimed { record, layout, digests } = claimed.map_err(|trouble| trouble.diagnostic(owner))?;
         let standbys = record.current.iter().filter(|worker| **worker != record.holder).map(|worker| (*worker, None)).collect();
         let holder = Arc::new(Holder {
             copies: copies.clone(),
             transport,
-            seat,
+            owner,
             generation: record.generation,
             layout,
             digests: Mutex::new(digests),
-            lengths: LogLengths::of(&copies.settings.folder_of(seat)),
+            lengths: LogLengths::of(&copies.settings.folder_of(owner)),
             state: Mutex::new(Some(State {
                 record,
                 is_recorded: true,
@@ -125,8 +125,8 @@ impl Claim {
         });
 
         let repaired = holder.clone();
-        let repairer = thread::Builder::new().name(format!("copies-{seat}")).spawn(move || repair::run(&repaired));
-        let repairer = repairer.inspect_err(|_| copies.end_use(seat));
+        let repairer = thread::Builder::new().name(format!("copies-{owner}")).spawn(move || repair::run(&repaired));
+        let repairer = repairer.inspect_err(|_| copies.end_use(owner));
         let repairer =
             repairer.map_err(|error| Diagnostic::internal(format!("cannot start a thread to repair copies: {error}")))?;
         Ok(Self { holder, repairer: repairer.thread().clone() })
@@ -136,18 +136,18 @@ impl Claim {
         self.holder.clone()
     }
 
-    /// Whether another process is known to have claimed the seat since.
+    /// Whether another process is known to have claimed the state since.
     pub fn is_superseded(&self) -> bool {
         self.holder.is_over.load(Ordering::Acquire)
-            || self.holder.copies.standing(self.holder.seat).promised > self.holder.generation
+            || self.holder.copies.standing(self.holder.owner).promised > self.holder.generation
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
         self.holder.is_over.store(true, Ordering::Release);
-        self.holder.copies.end_use(self.holder.seat);
-        self.holder.copies.set_wait(self.holder.seat, None);
+        self.holder.copies.end_use(self.holder.owner);
+        self.holder.copies.set_wait(self.holder.owner, None);
         self.repairer.unpark();
     }
 }
@@ -159,7 +159,7 @@ impl Holder {
         let link = Link {
             copies: &self.copies,
             transport: &*self.transport,
-            seat: self.seat,
+            owner: self.owner,
             generation: self.generation,
             is_cancelled,
         };
@@ -341,8 +341,8 @@ impl Holder {
                         may_repeat = false;
                         continue;
                     }
-                    Err(Trouble::Peer(reason)) => state.remove(worker, self.seat, &reason),
-                    Err(Trouble::InUse) => state.remove(worker, self.seat, "it still runs that worker itself"),
+                    Err(Trouble::Peer(reason)) => state.remove(worker, self.owner, &reason),
+                    Err(Trouble::InUse) => state.remove(worker, self.owner, "it still runs that worker itself"),
                     Err(trouble) => return Err(trouble),
                 }
 
@@ -378,7 +378,7 @@ impl Holder {
 
         let mut state = self.turn(link)?;
         for (worker, reason) in &failed {
-            state.remove(*worker, self.seat, reason);
+            state.remove(*worker, self.owner, reason);
         }
 
         if matches!(scope, CopyScope::Start(_)) {
@@ -403,7 +403,7 @@ impl Holder {
             }
             CopyScope::Commit(_) => {
                 let digests = lock(&self.digests).clone();
-                self.copies.note_progress(self.seat, position, digests).map_err(Trouble::Failed)
+                self.copies.note_progress(self.owner, position, digests).map_err(Trouble::Failed)
             }
             CopyScope::Data | CopyScope::Metadata => Ok(()),
         }
@@ -495,14 +495,14 @@ impl Holder {
 
 impl Standbys for Holder {
     fn copy(&self, scope: CopyScope<'_>, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
-        self.with_link(is_cancelled, |link| self.copy_scope(link, scope)).map_err(|trouble| trouble.diagnostic(self.seat))
+        self.with_link(is_cancelled, |link| self.copy_scope(link, scope)).map_err(|trouble| trouble.diagnostic(self.owner))
     }
 
     fn copy_write(&self, file: &Path, range: Range<u64>, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         match self.layout.relative(file).filter(|path| Kind::of(path) == Kind::Log) {
             Some(path) => self
                 .with_link(is_cancelled, |link| self.copy_range(link, &path, &range))
-                .map_err(|trouble| trouble.diagnostic(self.seat)),
+                .map_err(|trouble| trouble.diagnostic(self.owner)),
             None if !self.layout.has_logs() && !file.starts_with(&self.layout.root) => Ok(()),
             None => Err(Diagnostic::internal(format!("{} is not among the logs that are copied", file.display()))),
         }
@@ -511,9 +511,9 @@ impl Standbys for Holder {
 
 impl State {
     /// Goes on without a standby. That counts once it is [recorded](Holder::record).
-    pub fn remove(&mut self, worker: usize, seat: usize, reason: &str) {
+    pub fn remove(&mut self, worker: usize, owner: usize, reason: &str) {
         if self.standbys.remove(&worker).is_some() {
-            let whose = if worker == seat { "its own state".to_owned() } else { format!("the state of worker {seat}") };
+            let whose = if worker == owner { "its own state".to_owned() } else { format!("the state of worker {owner}") };
             tracing::warn!("worker {worker} no longer has a current copy of {whose}: {reason}");
             self.is_recorded = false;
         }

@@ -1,4 +1,4 @@
-//! Requests about one seat, to one worker or to all. Every wait can be cancelled.
+//! Requests about one worker's state, to one worker or to all. Every wait can be cancelled.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,13 +43,13 @@ pub trait Transport: fmt::Debug + Send + Sync {
 pub(super) enum Trouble {
     /// Another worker has failed, for this reason.
     Peer(String),
-    /// The other worker still runs the seat.
+    /// The other worker still runs the owner itself.
     InUse,
     /// A file has changed while it was read.
     Changed,
     /// This file is damaged here.
     Damaged(PathBuf),
-    /// Another process has claimed the seat.
+    /// Another process has claimed the state.
     Superseded,
     Cancelled,
     Failed(Diagnostic),
@@ -61,13 +61,13 @@ pub(super) type Outcome<T> = Result<T, Trouble>;
 pub(super) struct Link<'a> {
     pub copies: &'a Copies,
     pub transport: &'a dyn Transport,
-    pub seat: usize,
+    pub owner: usize,
     pub generation: u64,
     pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
 impl Trouble {
-    pub fn diagnostic(self, seat: usize) -> Diagnostic {
+    pub fn diagnostic(self, owner: usize) -> Diagnostic {
         let reason = match self {
             Self::Failed(error) => return error,
             Self::Damaged(file) => return damaged(&file),
@@ -77,7 +77,7 @@ impl Trouble {
             Self::Cancelled => "it was stopped".to_owned(),
         };
 
-        Diagnostic::new(Code::RunInterrupted, format!("cannot copy the state of worker {seat}: {reason}"))
+        Diagnostic::new(Code::RunInterrupted, format!("cannot copy the state of worker {owner}: {reason}"))
             .hint("the job resumes from its last checkpoint")
     }
 }
@@ -105,13 +105,13 @@ impl Link<'_> {
         if !self.transport.is_live() {
             return Err(Trouble::Peer(format!("it needs {what}")));
         }
-        let waited = self.copies.set_wait(self.seat, Some(what));
+        let waited = self.copies.set_wait(self.owner, Some(what));
         std::thread::sleep((waited / 4).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX));
         self.check()
     }
 
     fn request(&self, operation: Operation) -> Request {
-        Request { start: self.copies.settings.start.clone(), seat: self.seat, generation: self.generation, operation }
+        Request { start: self.copies.settings.start.clone(), owner: self.owner, generation: self.generation, operation }
     }
 
     /// Fails unless the worker has done it.

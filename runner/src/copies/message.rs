@@ -13,7 +13,7 @@ pub(super) const CONTENT_BYTES_MAX: usize = 2 << 20;
 /// How far a copy is: the generation of the holder that has last written it, and the number of that holder's batch.
 pub(super) type Position = (u64, u64);
 
-/// Who has a seat's state. The newest record that a majority has stored counts.
+/// Who has a worker's state. The newest record that a majority has stored counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CopyRecord {
     /// Grows with each claim.
@@ -36,7 +36,7 @@ pub struct Place {
     pub zone: String,
 }
 
-/// What one worker knows of a seat.
+/// What one worker knows of an owner's state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Standing {
     /// It refuses all earlier generations.
@@ -47,9 +47,9 @@ pub(super) struct Standing {
     pub position: Option<Position>,
     /// The file that keeps the copy of an earlier holder from being whole.
     pub damage: Option<String>,
-    /// It has files of the seat, if only outdated ones.
+    /// It has files of the owner, if only outdated ones.
     pub has_files: bool,
-    /// It runs the seat.
+    /// It runs the owner.
     pub is_in_use: bool,
     pub place: Place,
 }
@@ -57,7 +57,8 @@ pub(super) struct Standing {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub start: String,
-    pub seat: usize,
+    #[serde(rename = "seat")]
+    pub owner: usize,
     pub generation: u64,
     pub operation: Operation,
 }
@@ -130,7 +131,7 @@ pub(super) enum Reply {
     Done,
     Standing(Standing),
     Listing(Listing),
-    /// The volume has no record of the seat.
+    /// The volume has no record of the owner.
     Blank,
     /// It has promised a later generation.
     Superseded,

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! run ─▶ Holder ── new files, writes to logs ──▶ standbys ─┐
-//!          ├─ repair: adds and replaces standbys           ├─▶ Copies: a Replica and a CopyRecord for each seat
+//!          ├─ repair: adds and replaces standbys           ├─▶ Copies: a Replica and a CopyRecord for each worker
 //!          └─ who has a current copy ──▶ a majority ───────┘
 //! claim: a majority's promise ─▶ fetch what is missing from a current copy ─▶ Holder
 //! ```
-//! A *seat* is one worker's share of the job. Its *holder* is the process that runs it, and its *home* the worker of that ordinal.
+//! The *owner* of some state is the worker whose share of the job it is. Its *holder* is the process that runs that worker, and
+//! its *home* the owner's own volume.
 
 mod claim;
 mod holder;

@@ -17,9 +17,9 @@ use super::{Copies, Settings};
 /// Where a worker's state is.
 enum Whereabouts {
     Home,
-    /// The home is up to date, but another worker runs the seat.
+    /// The home is up to date, but another worker runs the owner.
     Standby,
-    /// This worker runs the seat, and will bring the home up to date.
+    /// This worker runs the owner, and will bring the home up to date.
     HeldBy(usize),
     /// Nobody runs it, or the start has yet to claim it.
     Unattended,
@@ -37,22 +37,22 @@ impl Copies {
         is_optional: bool,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<()> {
-        let Settings { ordinal: seat, workers, wanted, ref start, .. } = self.settings;
-        let record = self.standing(seat).record;
+        let Settings { ordinal: owner, workers, wanted, ref start, .. } = self.settings;
+        let record = self.standing(owner).record;
 
         // The others forget a worker that a rescale has removed, and every record of a job that no longer keeps copies.
-        let is_claimed = record.as_ref().is_some_and(|record| record.start == *start && record.holder == seat);
+        let is_claimed = record.as_ref().is_some_and(|record| record.start == *start && record.holder == owner);
         let may_have_copies = self.is_asked_for && transport.workers() > 1 && (wanted > 1 || !self.has_unrecorded_state());
-        if is_claimed && (wanted == 1 || seat >= workers) || record.is_none() && !may_have_copies {
+        if is_claimed && (wanted == 1 || owner >= workers) || record.is_none() && !may_have_copies {
             return Ok(());
         }
 
-        let link = Link { copies: self, transport, seat, generation: 0, is_cancelled };
+        let link = Link { copies: self, transport, owner, generation: 0, is_cancelled };
         let recover = || loop {
             match find(&link, patience)? {
                 (Whereabouts::Home | Whereabouts::Standby, _) => return Ok(()),
                 (Whereabouts::HeldBy(holder), _) => {
-                    match copy_from(&Link { generation: self.standing(seat).promised, ..link }, holder, true) {
+                    match copy_from(&Link { generation: self.standing(owner).promised, ..link }, holder, true) {
                         Err(Trouble::Peer(_) | Trouble::Changed | Trouble::InUse | Trouble::Superseded) => {
                             link.wait_for(format!("its checkpoint from worker {holder}"))?;
                         }
@@ -62,7 +62,7 @@ impl Copies {
                 (Whereabouts::Unattended, is_new_start) => {
                     if claim::attempt(&link, if is_optional && is_new_start { Own::LastResort } else { Own::Trusted })?.is_some()
                     {
-                        self.end_use(seat);
+                        self.end_use(owner);
                         return Ok(());
                     }
                 }
@@ -72,21 +72,21 @@ impl Copies {
     }
 
     /// Makes this worker's copy of an absent worker's volume current, for a start that runs that worker here.
-    pub fn recover_absent(&self, seat: usize, transport: &dyn Transport, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
-        let claimed = claim::claim(&Link { copies: self, transport, seat, generation: 0, is_cancelled }, Own::Trusted);
-        self.set_wait(seat, None);
-        claimed.map(|_| self.end_use(seat)).map_err(|trouble| trouble.diagnostic(seat))
+    pub fn recover_absent(&self, owner: usize, transport: &dyn Transport, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        let claimed = claim::claim(&Link { copies: self, transport, owner, generation: 0, is_cancelled }, Own::Trusted);
+        self.set_wait(owner, None);
+        claimed.map(|_| self.end_use(owner)).map_err(|trouble| trouble.diagnostic(owner))
     }
 
-    /// Waits while another worker runs this one's seat and has not brought this volume up to date, so that the job doesn't stop
-    /// for that long. Returns whether it is now a standby for its seat, which its own record may not say yet.
+    /// Waits while another worker runs this one and has not brought this volume up to date, so that the job doesn't stop
+    /// for that long. Returns whether it is now a standby for its own state, which its own record may not say yet.
     pub(crate) fn wait_for_repair(
         &self,
         transport: &dyn Transport,
         patience: Duration,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<bool> {
-        let link = Link { copies: self, transport, seat: self.settings.ordinal, generation: 0, is_cancelled };
+        let link = Link { copies: self, transport, owner: self.settings.ordinal, generation: 0, is_cancelled };
         let wait = || loop {
             match find(&link, patience)?.0 {
                 Whereabouts::HeldBy(holder) => {
@@ -104,15 +104,15 @@ impl Copies {
     }
 }
 
-/// Also returns whether the seat was last claimed by another start.
+/// Also returns whether the state was last claimed by another start.
 fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
-    let seat = link.seat;
+    let owner = link.owner;
     let mut unattended_since = None;
     loop {
         let survey = Survey::take(link, Operation::Read)?;
         let record = match survey.finding() {
             Finding::Unknown => {
-                link.wait_for(asking(seat, &survey))?;
+                link.wait_for(asking(owner, &survey))?;
                 continue;
             }
             Finding::Known(record) if record.start == link.copies.settings.start => record,
@@ -124,12 +124,12 @@ fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
         };
 
         // A volume that was set back to before its own last claim is outdated, whatever the record says.
-        let position = survey.answers.get(&seat).and_then(|standing| standing.position);
-        let is_whole = position.is_some_and(|(generation, _)| record.holder != seat || generation >= record.generation);
-        if record.current.contains(&seat) && is_whole {
-            return Ok((if record.holder == seat { Whereabouts::Home } else { Whereabouts::Standby }, false));
+        let position = survey.answers.get(&owner).and_then(|standing| standing.position);
+        let is_whole = position.is_some_and(|(generation, _)| record.holder != owner || generation >= record.generation);
+        if record.current.contains(&owner) && is_whole {
+            return Ok((if record.holder == owner { Whereabouts::Home } else { Whereabouts::Standby }, false));
         }
-        if record.holder != seat && survey.answers.get(&record.holder).is_some_and(|standing| standing.is_in_use) {
+        if record.holder != owner && survey.answers.get(&record.holder).is_some_and(|standing| standing.is_in_use) {
             return Ok((Whereabouts::HeldBy(record.holder), false));
         }
         if unattended_since.get_or_insert_with(Instant::now).elapsed() >= patience {

@@ -1,4 +1,5 @@
-//! Reads and writes a seat's [`CopyRecord`] on a majority of the workers, as in Paxos. It outlasts Raft groups and deploy epochs.
+//! Reads and writes a worker's [`CopyRecord`] on a majority of the workers, as in Paxos. It outlasts Raft groups and deploy
+//! epochs.
 //!
 //! A volume without a record may have been emptied, and so have forgotten a promise. It counts again only after a holder that
 //! enough others still accept has enrolled it.
@@ -11,7 +12,7 @@ use tiderace_protocol::WORKERS_MAX;
 use super::link::{Link, Outcome};
 use super::message::{CopyRecord, Operation, Reply, Standing};
 
-/// What the workers that have answered know of a seat.
+/// What the workers that have answered know of a worker's state.
 pub(super) struct Survey {
     pub answers: BTreeMap<usize, Standing>,
     /// How many were asked.
@@ -24,7 +25,7 @@ pub(super) struct Survey {
 pub(super) enum Finding<'a> {
     /// More workers must answer.
     Unknown,
-    /// The seat has never had copies.
+    /// The state has never had copies.
     New,
     Known(&'a CopyRecord),
     /// Too many volumes are empty to tell which copy is current.
@@ -131,11 +132,11 @@ pub(super) fn write(link: &Link<'_>, record: &CopyRecord, needs_all: bool) -> Ou
         }
 
         if is_stored(&replies) {
-            link.copies.set_wait(link.seat, None);
+            link.copies.set_wait(link.owner, None);
             return Ok(());
         }
 
         let missing = Vec::from_iter((0..all).filter(|worker| !is_done(&replies, worker)));
-        link.wait_for(format!("{} to record who has the state of worker {}", crate::workers_text(&missing), link.seat))?;
+        link.wait_for(format!("{} to record who has the state of worker {}", crate::workers_text(&missing), link.owner))?;
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses a seat's standbys, and gives new ones their copy while the job runs.
+//! Chooses a worker's standbys, and gives new ones their copy while the job runs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -56,7 +56,7 @@ pub(super) fn at_start(holder: &Holder, link: &Link<'_>) -> Outcome<()> {
 /// Makes the chosen workers the standbys. Returns whether nothing is left to do or to wait for.
 pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
     let Ok(mut repairs) = holder.repairs.try_lock() else { return Ok(false) };
-    let seat = holder.seat;
+    let owner = holder.owner;
     let own = link.ordinal();
     let count = holder.copies.wanted() - 1;
     let survey = Survey::take(link, Operation::Read)?;
@@ -73,8 +73,8 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         let mut state = holder.turn(link)?;
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
             match survey.answers.get(&worker) {
-                Some(standing) if standing.position.is_none() => state.remove(worker, seat, "its copy is missing or damaged"),
-                None if link.transport.is_silent(worker) => state.remove(worker, seat, "it does not answer"),
+                Some(standing) if standing.position.is_none() => state.remove(worker, owner, "its copy is missing or damaged"),
+                None if link.transport.is_silent(worker) => state.remove(worker, owner, "it does not answer"),
                 Some(_) | None => {}
             }
         }
@@ -97,7 +97,7 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         .filter(|(worker, standing)| **worker != own && !standing.is_in_use && !repairs.0.contains_key(worker));
     let candidates = candidates.map(|(worker, standing)| (*worker, &standing.place)).collect();
 
-    let chosen = choose(seat, link.transport.workers(), &holder.copies.settings.place, candidates, count);
+    let chosen = choose(owner, link.transport.workers(), &holder.copies.settings.place, candidates, count);
     for worker in chosen.iter().copied().filter(|worker| !standbys.contains(worker)) {
         let reason = match add(holder, link, worker) {
             Ok(()) => continue,
@@ -106,7 +106,7 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
             Err(Trouble::Damaged(file)) => format!("{} is damaged", file.display()),
             Err(trouble) => return Err(trouble),
         };
-        tracing::warn!("cannot copy the state of worker {seat} to worker {worker}: {reason}");
+        tracing::warn!("cannot copy the state of worker {owner} to worker {worker}: {reason}");
         repairs.0.insert(worker, Instant::now());
         return Ok(false);
     }
@@ -128,19 +128,19 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         holder.record(link, &mut state)?;
     }
 
-    let is_unused = |worker: usize| worker != own && worker != seat && !chosen.contains(&worker);
+    let is_unused = |worker: usize| worker != own && worker != owner && !chosen.contains(&worker);
     for (worker, _) in survey.answers.iter().filter(|(worker, standing)| standing.has_files && is_unused(**worker)) {
         // The next check tries again.
         let _kept = link.call(*worker, Operation::Discard, &[]);
     }
 
-    Ok(seat == own && survey.silent().is_empty())
+    Ok(owner == own && survey.silent().is_empty())
 }
 
-/// The seat's home comes first, as it is to take the seat back. Then come workers in other zones and on other nodes, and among
-/// those the ones that follow the seat, so that each worker is a standby equally often.
+/// The owner comes first, as it is to take its lease back. Then come workers in other zones and on other nodes, and among
+/// those the ones that follow the owner, so that each worker is a standby equally often.
 pub(super) fn choose(
-    seat: usize,
+    owner: usize,
     workers: usize,
     own: &Place,
     mut candidates: BTreeMap<usize, &Place>,
@@ -152,7 +152,7 @@ pub(super) fn choose(
         let rank = |(worker, place): &(&usize, &&Place)| {
             let shares =
                 |name: fn(&Place) -> &String| !name(place).is_empty() && taken.iter().any(|other| name(other) == name(place));
-            (**worker != seat, shares(|place| &place.node), shares(|place| &place.zone), (**worker + workers - seat) % workers)
+            (**worker != owner, shares(|place| &place.node), shares(|place| &place.zone), (**worker + workers - owner) % workers)
         };
         let Some((&worker, &place)) = candidates.iter().min_by_key(rank) else { break };
         candidates.remove(&worker);
@@ -194,8 +194,8 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     state.extended = Instant::now();
     holder.record(link, &mut state)?;
 
-    let seat = holder.seat;
+    let owner = holder.owner;
     let elapsed_ms = began.elapsed().as_millis() as u64;
-    tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {seat}");
+    tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {owner}");
     Ok(())
 }

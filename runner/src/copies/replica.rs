@@ -1,4 +1,4 @@
-//! One seat's files on this worker's volume: a whole checkpoint folder, in which the seat can run as it is.
+//! One owner's files on this worker's volume: a whole checkpoint folder, in which the owner can run as it is.
 //!
 //! A batch is staged, then recorded in the index, then applied by renames. Opening the replica completes the last one.
 
@@ -30,7 +30,7 @@ pub(super) struct Replica {
     pub lengths: LogLengths,
     index: Index,
     has_staged: bool,
-    /// A damaged file, if this worker has run the seat last. Unlike a standby's, such a copy is the last resort.
+    /// A damaged file, if this worker has run the owner last. Unlike a standby's, such a copy is the last resort.
     damage: Option<String>,
 }
 
@@ -84,7 +84,7 @@ impl Replica {
         &self.index.digests
     }
 
-    /// Records that this worker runs the seat, and how far its standbys are.
+    /// Records that this worker runs the owner, and how far its standbys are.
     pub fn hold(&mut self, position: Position, digests: Digests) -> io::Result<()> {
         self.index = Index { position: Some(position), is_standby: false, digests, changes: BTreeMap::new() };
         self.damage = None;
@@ -135,7 +135,8 @@ impl Replica {
         if is_expected && !self.is_intact(path, expected) { self.give_up(Some(path)) } else { Ok(()) }
     }
 
-    /// Reads the chosen files of a whole copy. If one is damaged, the copy no longer counts as whole. The seat must not be in use.
+    /// Reads the chosen files of a whole copy. If one is damaged, the copy no longer counts as whole. The copy must not be in
+    /// use.
     pub fn check(&mut self, is_chosen: &dyn Fn(&str, &Found, &Digests) -> bool) -> Result<(), Error> {
         self.verify().map_err(Error::Fatal)?;
         if self.position().is_none() {
@@ -347,7 +348,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Removes the copy. Never call it for the folder of this worker's own seat.
+    /// Removes the copy. Never call it for the folder of this worker's own state.
     pub fn discard(&mut self) -> io::Result<()> {
         self.index = Index::default();
         self.has_staged = false;

@@ -1,11 +1,11 @@
-//! What this worker keeps for all seats, and its answers to the workers that run them.
+//! What this worker keeps of each worker's state, and its answers to the holders.
 //!
 //! ```text
-//! FOLDER/worker-<seat>/record.json    its promise, and the newest record that it has seen
+//! FOLDER/worker-<owner>/record.json   its promise, and the newest record that it has seen
 //!                      index.json     how far its copy is, and the digests of the files
 //!                      lengths/       up to where each log was written
 //!                      staged/        files that are arriving
-//!                      volume/        the copy. That of its own seat is where the worker has its state anyway
+//!                      volume/        the copy. That of its own state is where the worker has it anyway
 //! ```
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ const SCRUB_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 pub struct Settings {
     pub ordinal: usize,
     pub workers: usize,
-    /// How many copies each seat should have, counting its holder's.
+    /// How many copies each worker's state should have, counting its holder's.
     pub wanted: usize,
     /// The same for all processes of one deploy epoch of one job, and for no others.
     pub start: String,
@@ -46,9 +46,9 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Where this worker keeps its copy of a seat, and the record of who has one.
-    pub fn folder_of(&self, seat: usize) -> PathBuf {
-        self.folder.join(format!("worker-{seat}"))
+    /// Where this worker keeps its copy of the state of `owner`, and the record of who has one.
+    pub fn folder_of(&self, owner: usize) -> PathBuf {
+        self.folder.join(format!("worker-{owner}"))
     }
 }
 
@@ -58,16 +58,17 @@ pub struct Copies {
     pub(super) settings: Settings,
     /// The job asks for copies, even if it has too few workers for any.
     pub(super) is_asked_for: bool,
-    seats: Vec<Seat>,
+    slots: Vec<Slot>,
     /// Numbers the files that this process stages anywhere.
     staged: AtomicU64,
-    /// By seat: what it waits for, and since when it waits.
+    /// By owner: what it waits for, and since when it waits.
     waits: Mutex<BTreeMap<usize, (String, Instant)>>,
     failure: OnceLock<Diagnostic>,
 }
 
+/// What this worker keeps of one owner.
 #[derive(Debug)]
-struct Seat {
+struct Slot {
     folder: PathBuf,
     /// Never locked during I/O.
     standing: Mutex<Standing>,
@@ -89,33 +90,34 @@ impl Copies {
         let is_asked_for = settings.wanted > 1;
         settings.wanted = settings.wanted.clamp(1, settings.workers);
 
-        let open = |seat: usize| {
-            let folder = settings.folder_of(seat);
-            let root = if seat == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
+        let open = |owner: usize| {
+            let folder = settings.folder_of(owner);
+            let root = if owner == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
             let replica = Replica::open(folder.clone(), settings.layout.at(root))?;
             let Stored { promised, record } = read_checked(&folder, RECORD_FILE)?.unwrap_or_default();
             let standing = Mutex::new(Standing { promised, record, place: settings.place.clone(), ..Standing::default() });
-            Ok(Seat { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
+            Ok(Slot { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
         };
 
-        let seats = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
+        let slots = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
         let this =
-            Self { settings, is_asked_for, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
+            Self { settings, is_asked_for, slots, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
         this.verify();
 
-        // A start reads these before it claims the seat.
+        // A start reads these before it claims the state.
         this.check(this.settings.ordinal, &|path| Kind::of(path) == Kind::Metadata)?;
         this.failure().map_or(Ok(Arc::new(this)), Err)
     }
 
-    /// How many copies each seat should have; 1 if the job keeps none.
+    /// How many copies each worker's state should have; 1 if the job keeps none.
     pub fn wanted(&self) -> usize {
         self.settings.wanted
     }
 
-    /// The workers that have a current copy of a seat, other than the one that runs it, as far as this worker knows.
-    pub fn standbys(&self, seat: usize) -> Vec<usize> {
-        let record = self.standing(seat).record;
+    /// The workers that have a current copy of the state of `owner`, other than the one that runs it, as far as this worker
+    /// knows.
+    pub fn standbys(&self, owner: usize) -> Vec<usize> {
+        let record = self.standing(owner).record;
         record.iter().flat_map(|record| record.current.iter().copied().filter(|worker| *worker != record.holder)).collect()
     }
 
@@ -129,9 +131,9 @@ impl Copies {
         self.failure.get().cloned()
     }
 
-    /// Where a seat has what this worker's own has at `path`.
-    pub fn path_of(&self, seat: usize, path: &Path) -> PathBuf {
-        let root = lock(&self.seats[seat].replica).layout.root.clone();
+    /// Where the copy of `owner` has what this worker's own state has at `path`.
+    pub fn path_of(&self, owner: usize, path: &Path) -> PathBuf {
+        let root = lock(&self.slots[owner].replica).layout.root.clone();
         path.strip_prefix(&self.settings.layout.root).map_or_else(|_| path.to_owned(), |below| root.join(below))
     }
 
@@ -142,8 +144,8 @@ impl Copies {
 
     /// Notices files that are missing or changed.
     pub(crate) fn verify(&self) {
-        for seat in 0..WORKERS_MAX {
-            _ = self.change(seat, Replica::verify);
+        for owner in 0..WORKERS_MAX {
+            _ = self.change(owner, Replica::verify);
         }
     }
 
@@ -153,8 +155,8 @@ impl Copies {
             true => Ok(()),
             false => Err(io::Error::other("ended")),
         };
-        for (at, seat) in self.seats.iter().enumerate() {
-            let replica = lock(&seat.replica);
+        for (at, slot) in self.slots.iter().enumerate() {
+            let replica = lock(&slot.replica);
             let root = replica.layout.root.clone();
             let lengths = replica.lengths.clone();
             let files = replica.checkable();
@@ -181,11 +183,11 @@ impl Copies {
     /// Removes what the job no longer needs. Call it once the start has a checkpoint: until then it may be taken back.
     pub(crate) fn remove_unused(&self) {
         let Settings { workers, wanted, ordinal, folder, .. } = &self.settings;
-        for (at, seat) in self.seats.iter().enumerate().filter(|(at, _)| at >= workers && at != ordinal) {
-            if seat.folder.exists() && self.change(at, Replica::discard).is_ok() {
-                let _recording = lock(&seat.recording);
-                lock(&seat.standing).record = None;
-                warn_unless_removed(&seat.folder);
+        for (at, slot) in self.slots.iter().enumerate().filter(|(at, _)| at >= workers && at != ordinal) {
+            if slot.folder.exists() && self.change(at, Replica::discard).is_ok() {
+                let _recording = lock(&slot.recording);
+                lock(&slot.standing).record = None;
+                warn_unless_removed(&slot.folder);
             }
         }
 
@@ -194,8 +196,8 @@ impl Copies {
         }
     }
 
-    pub(super) fn standing(&self, seat: usize) -> Standing {
-        lock(&self.seats[seat].standing).clone()
+    pub(super) fn standing(&self, owner: usize) -> Standing {
+        lock(&self.slots[owner].standing).clone()
     }
 
     /// Whether this worker's own state is from a time without copies.
@@ -208,18 +210,18 @@ impl Copies {
         self.staged.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns how long the seat has waited.
-    pub(super) fn set_wait(&self, seat: usize, what: Option<String>) -> Duration {
+    /// Returns how long the holder of `owner` has waited.
+    pub(super) fn set_wait(&self, owner: usize, what: Option<String>) -> Duration {
         let mut waits = lock(&self.waits);
-        let since = waits.remove(&seat).map_or_else(Instant::now, |(_, since)| since);
-        waits.extend(what.map(|what| (seat, (what, since))));
+        let since = waits.remove(&owner).map_or_else(Instant::now, |(_, since)| since);
+        waits.extend(what.map(|what| (owner, (what, since))));
         since.elapsed()
     }
 
-    /// Reads the chosen files of a seat that is not in use, so that its [`Standing`] shows any damage.
-    pub(super) fn check(&self, seat: usize, is_chosen: &dyn Fn(&str) -> bool) -> Result<()> {
-        self.change(seat, |replica| {
-            if self.standing(seat).is_in_use {
+    /// Reads the chosen files of a copy that is not in use, so that its [`Standing`] shows any damage.
+    pub(super) fn check(&self, owner: usize, is_chosen: &dyn Fn(&str) -> bool) -> Result<()> {
+        self.change(owner, |replica| {
+            if self.standing(owner).is_in_use {
                 return Ok(());
             }
             match replica.check(&|path, _, _| is_chosen(path)) {
@@ -230,30 +232,30 @@ impl Copies {
         })
     }
 
-    /// Keeps other workers out of a seat's files, so that it can run on them. `None` if a later generation has come first.
-    pub(super) fn begin_use(&self, seat: usize, generation: u64) -> Result<Option<(Layout, Digests)>> {
-        self.change(seat, |replica| {
-            if self.standing(seat).promised != generation {
+    /// Keeps other workers out of the files of `owner`, so that it can run on them. `None` if a later generation has come first.
+    pub(super) fn begin_use(&self, owner: usize, generation: u64) -> Result<Option<(Layout, Digests)>> {
+        self.change(owner, |replica| {
+            if self.standing(owner).promised != generation {
                 return Ok(None);
             }
             let digests = replica.digests().clone();
             replica.hold((generation, 0), digests.clone())?;
-            lock(&self.seats[seat].standing).is_in_use = true;
+            lock(&self.slots[owner].standing).is_in_use = true;
             Ok(Some((replica.layout.clone(), digests)))
         })
     }
 
-    /// Records how far the standbys of a seat in use are.
-    pub(super) fn note_progress(&self, seat: usize, position: Position, digests: Digests) -> Result<()> {
-        self.change(seat, |replica| {
+    /// Records how far the standbys of a copy in use are.
+    pub(super) fn note_progress(&self, owner: usize, position: Position, digests: Digests) -> Result<()> {
+        self.change(owner, |replica| {
             let is_own =
-                self.standing(seat).is_in_use && replica.position().is_some_and(|(generation, _)| generation == position.0);
+                self.standing(owner).is_in_use && replica.position().is_some_and(|(generation, _)| generation == position.0);
             if is_own { replica.verify().and_then(|()| replica.hold(position, digests)) } else { Ok(()) }
         })
     }
 
-    pub(super) fn end_use(&self, seat: usize) {
-        lock(&self.seats[seat].standing).is_in_use = false;
+    pub(super) fn end_use(&self, owner: usize) {
+        lock(&self.slots[owner].standing).is_in_use = false;
     }
 
     /// Answers a request of this or another worker.
@@ -262,7 +264,7 @@ impl Copies {
         let reply = match self.failure() {
             Some(failure) => Err(Error::Refused(failure.message)),
             None if request.start != self.settings.start => Err(Error::Refused("it belongs to another start".to_owned())),
-            None if request.seat >= WORKERS_MAX => Err(Error::Refused(format!("there is no worker {}", request.seat))),
+            None if request.owner >= WORKERS_MAX => Err(Error::Refused(format!("there is no worker {}", request.owner))),
             None => self.perform(request, content, &mut fetched),
         };
 
@@ -274,18 +276,18 @@ impl Copies {
     }
 
     fn perform(&self, request: &Request, content: &[u8], fetched: &mut Vec<u8>) -> Result<Reply, Error> {
-        let at = request.seat;
+        let at = request.owner;
         let generation = request.generation;
-        let seat = &self.seats[at];
+        let slot = &self.slots[at];
         match &request.operation {
             Operation::Read => return Ok(Reply::Standing(self.standing(at))),
-            Operation::Write { record, enrolls } => return seat.record(generation, Some((record, *enrolls))),
-            Operation::Promise if matches!(seat.record(generation, None)?, Reply::Superseded) => return Ok(Reply::Superseded),
+            Operation::Write { record, enrolls } => return slot.record(generation, Some((record, *enrolls))),
+            Operation::Promise if matches!(slot.record(generation, None)?, Reply::Superseded) => return Ok(Reply::Superseded),
             _ => {}
         }
 
         // A promise waits here for a batch that is being applied, and later ones see it.
-        let mut replica = lock(&seat.replica);
+        let mut replica = lock(&slot.replica);
         let Standing { promised, is_in_use, .. } = self.standing(at);
         let done = match &request.operation {
             Operation::Promise => replica.verify().map_err(Error::Fatal),
@@ -297,7 +299,7 @@ impl Copies {
             _ if is_in_use => return Ok(Reply::InUse),
             Operation::List { .. } => {
                 let listing = replica.list();
-                seat.show(&replica);
+                slot.show(&replica);
                 return listing.map(Reply::Listing);
             }
             Operation::Put { chunks, batch } => {
@@ -313,16 +315,16 @@ impl Copies {
             Operation::Discard | Operation::Read | Operation::Write { .. } | Operation::Fetch { .. } => Ok(()),
         };
 
-        seat.show(&replica);
+        slot.show(&replica);
         done.map(
             |()| if matches!(request.operation, Operation::Promise) { Reply::Standing(self.standing(at)) } else { Reply::Done },
         )
     }
 
-    fn change<T>(&self, seat: usize, change: impl FnOnce(&mut Replica) -> io::Result<T>) -> Result<T> {
-        let mut replica = lock(&self.seats[seat].replica);
+    fn change<T>(&self, owner: usize, change: impl FnOnce(&mut Replica) -> io::Result<T>) -> Result<T> {
+        let mut replica = lock(&self.slots[owner].replica);
         let changed = change(&mut replica);
-        self.seats[seat].show(&replica);
+        self.slots[owner].show(&replica);
         changed.map_err(|error| self.fail(&error))
     }
 
@@ -331,7 +333,7 @@ impl Copies {
     }
 }
 
-impl Seat {
+impl Slot {
     fn show(&self, replica: &Replica) {
         let mut standing = lock(&self.standing);
         standing.position = replica.position();
@@ -374,8 +376,8 @@ impl CopyStore for Copies {
         message::encode(&reply, &content)
     }
 
-    fn has_copy(&self, seat: usize, worker: usize) -> bool {
-        self.standing(seat).record.is_some_and(|record| record.current.contains(&worker))
+    fn has_copy(&self, owner: usize, worker: usize) -> bool {
+        self.standing(owner).record.is_some_and(|record| record.current.contains(&worker))
     }
 }
 

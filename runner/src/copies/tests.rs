@@ -78,7 +78,7 @@ impl Job {
         job
     }
 
-    /// Worker 0 runs its seat, with a file of each kind.
+    /// Worker 0 runs, with a file of each kind.
     fn running(workers: usize, wanted: usize) -> (Self, Claim) {
         let job = Self::new(workers, wanted);
         job.write(0, 0, TABLES, &vec![1; LARGE_BYTES]);
@@ -137,29 +137,29 @@ impl Job {
         *lock(&self.network.cut_off) = workers.iter().copied().collect();
     }
 
-    fn file(&self, worker: usize, seat: usize, path: &str) -> PathBuf {
-        self.copies(worker).path_of(seat, &self.volume(worker).join(path))
+    fn file(&self, worker: usize, owner: usize, path: &str) -> PathBuf {
+        self.copies(worker).path_of(owner, &self.volume(worker).join(path))
     }
 
-    fn write(&self, worker: usize, seat: usize, path: &str, content: &[u8]) {
-        let file = self.file(worker, seat, path);
+    fn write(&self, worker: usize, owner: usize, path: &str, content: &[u8]) {
+        let file = self.file(worker, owner, path);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, content).unwrap();
     }
 
-    fn read(&self, worker: usize, seat: usize, path: &str) -> Option<Vec<u8>> {
-        fs::read(self.file(worker, seat, path)).ok()
+    fn read(&self, worker: usize, owner: usize, path: &str) -> Option<Vec<u8>> {
+        fs::read(self.file(worker, owner, path)).ok()
     }
 
     /// Gives up with TR-5000 if it has to wait for more than a transfer.
-    fn claim(&self, worker: usize, seat: usize, is_suspect: bool) -> Result<Claim> {
+    fn claim(&self, worker: usize, owner: usize, is_suspect: bool) -> Result<Claim> {
         let copies = self.copies(worker);
         let waits = || copies.waiting_for().is_some_and(|what| !what.contains("MiB"));
-        Claim::take(&copies, Arc::new(Port(self.network.clone(), worker)), seat, is_suspect, &waits)
+        Claim::take(&copies, Arc::new(Port(self.network.clone(), worker)), owner, is_suspect, &waits)
     }
 
-    fn run(&self, worker: usize, seat: usize) -> Result<Claim> {
-        let claim = self.claim(worker, seat, false)?;
+    fn run(&self, worker: usize, owner: usize) -> Result<Claim> {
+        let claim = self.claim(worker, owner, false)?;
         claim.standbys().copy(CopyScope::Start(&|| true), &|| false).map(|()| claim)
     }
 
@@ -167,7 +167,7 @@ impl Job {
         self.copies(worker).recover(&Port(self.network.clone(), worker), Duration::ZERO, is_optional, &|| false)
     }
 
-    /// Waits for the repairs of seat 0, as a worker sees them.
+    /// Waits for the repairs of worker 0, as a worker sees them.
     fn expect_standbys(&self, worker: usize, expected: &[usize]) {
         let mut others = (0..self.shape.0).filter(|other| *other == worker || expected.contains(other));
         assert!(
@@ -221,7 +221,7 @@ const DAMAGEABLE: [(&str, &str); 7] = [
     ("checkpoints/0123456789abcdef/table-1/1.out", "rows"),
 ];
 
-/// Worker 0 runs its seat, has committed the [`DAMAGEABLE`] files, and has acknowledged two requests since.
+/// Worker 0 runs, has committed the [`DAMAGEABLE`] files, and has acknowledged two requests since.
 fn job_with_requests() -> (Job, Claim) {
     let job = Job::new(3, 2);
     write_checked(&job.file(0, 0, "checkpoints/0123456789abcdef"), "job.json", &"name").unwrap();
@@ -549,25 +549,25 @@ fn a_smaller_job_finds_a_state_that_only_a_donor_has() {
 }
 
 #[test]
-fn standbys_are_on_other_nodes_and_in_other_zones_and_follow_the_seat() {
+fn standbys_are_on_other_nodes_and_in_other_zones_and_follow_the_owner() {
     let place = |node: &str, zone: &str| Place { node: node.to_owned(), zone: zone.to_owned() };
     let places = [place("a", "x"), place("a", "x"), place("b", "x"), place("c", "y"), place("d", "y")];
-    let choose = |places: &[Place], seat: usize, holder: usize, count| {
+    let choose = |places: &[Place], owner: usize, holder: usize, count| {
         let others = places.iter().enumerate().filter(|(worker, _)| *worker != holder);
-        repair::choose(seat, places.len(), &places[holder], others.collect(), count)
+        repair::choose(owner, places.len(), &places[holder], others.collect(), count)
     };
     assert_eq!(choose(&places, 0, 0, 4), [3, 2, 4, 1]);
     assert_eq!(choose(&places, 0, 1, 2), [0, 3], "the home comes first");
 
     let unknown = vec![Place::default(); 4];
-    assert_eq!(Vec::from_iter((0..4).flat_map(|seat| choose(&unknown, seat, seat, 1))), [1, 2, 3, 0]);
+    assert_eq!(Vec::from_iter((0..4).flat_map(|owner| choose(&unknown, owner, owner, 1))), [1, 2, 3, 0]);
 }
 
 #[test]
 fn paths_outside_a_copy_and_broken_messages_are_refused() {
     let job = Job::new(2, 2);
     let copies = job.copies(0);
-    let message = |operation| message::encode(&Request { start: "1".to_owned(), seat: 0, generation: 1, operation }, b"x");
+    let message = |operation| message::encode(&Request { start: "1".to_owned(), owner: 0, generation: 1, operation }, b"x");
     let is_refused = |message: &[u8]| matches!(message::decode(&copies.answer(message)).unwrap().0, Reply::Failed(_));
     let put = |path: &str| {
         let batch = Batch { puts: BTreeMap::from([(path.to_owned(), (0, Digest { bytes: 1, xxh3: 0 }))]), ..Batch::default() };

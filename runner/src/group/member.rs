@@ -134,7 +134,7 @@ impl Runner<'_> {
         ended
     }
 
-    /// A worker that takes its seat back before its volume is current would stop the job until it has fetched the rest.
+    /// A worker that takes its lease back before its volume is current would stop the job until it has fetched the rest.
     /// Returns whether another worker does its work.
     fn wait_for_repair(&self, group: &Group, events: &mut dyn Events) -> Result<bool> {
         let Some(copies) = group.copies() else {
@@ -172,7 +172,7 @@ pub(super) struct LeaseHolder<'a> {
     pub identity: Option<(LeaseId, Worker)>,
     /// See [`OVERWRITES_MAX`].
     overwrites: u32,
-    /// With copies: its right to the seat's files, and the lease that it was taken under.
+    /// With copies: its right to the worker's files, and the lease that it was taken under.
     claim: Option<(LeaseId, Claim)>,
     /// A run under this lease could not read those files.
     suspected: Option<LeaseId>,
@@ -238,7 +238,7 @@ impl<'a> LeaseHolder<'a> {
         }
     }
 
-    /// With copies, waits until this process has the seat's files. Returns false if its leases have changed first.
+    /// With copies, waits until this process has the worker's files. Returns false if its leases have changed first.
     fn claim_files(&mut self, lease: LeaseId, stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
         let group = self.member.group;
         let events = RefCell::new(events);

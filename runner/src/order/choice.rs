@@ -277,7 +277,7 @@ impl Starting<'_> {
         let mut why = "the job has changed, and its upgrade mode is Stateless".to_owned();
         if policy != StatePolicy::Stateless && !is_taken_back {
             match self.resume(newest, Some(gathered), source, None) {
-                Err(errors) if errors.0.iter().all(is_misfit) => why = first_error(errors).message,
+                Err(errors) if errors.0.iter().all(is_incompatible) => why = first_error(errors).message,
                 resumed => return resumed,
             }
         }
@@ -677,7 +677,7 @@ const SLOT_ADVANCE_ADVICE: &str = "A replication slot cannot go back, so no pin 
     apply the previous SQL with its sinks pointed at empty targets, and spec.upgrade.mode: Stateless";
 
 /// Whether the state doesn't fit the job, as opposed to a failure of a disk or a server.
-fn is_misfit(error: &Diagnostic) -> bool {
+fn is_incompatible(error: &Diagnostic) -> bool {
     matches!(error.code, Code::CheckpointMismatch | Code::CheckpointUnsupported)
 }
 

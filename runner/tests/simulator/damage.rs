@@ -13,7 +13,7 @@ pub struct Victim {
     pub kind: String,
     pub path: PathBuf,
     /// The worker whose state it is a part of.
-    pub seat: usize,
+    pub owner: usize,
 }
 
 /// The newest file of the first kind that is not `done`. `volumes` are those of all workers.
@@ -21,29 +21,29 @@ pub fn next_victim(volumes: &[PathBuf], host: usize, done: &BTreeSet<String>) ->
     let mut victims = BTreeMap::new();
     for path in files(&volumes[host]) {
         let relative = path.strip_prefix(&volumes[host]).unwrap().to_str().unwrap();
-        let (seat, rest) = match relative.strip_prefix("copies/worker-").and_then(|rest| rest.split_once('/')) {
-            Some((seat, rest)) => (seat.parse().unwrap(), rest),
+        let (owner, rest) = match relative.strip_prefix("copies/worker-").and_then(|rest| rest.split_once('/')) {
+            Some((owner, rest)) => (owner.parse().unwrap(), rest),
             None => (host, relative),
         };
         let words = rest.split_inclusive(['/', '-', '.']).map(|word| {
             let separator = word.trim_start_matches(char::is_alphanumeric);
             if word.contains(char::is_numeric) { format!("N{separator}") } else { word.to_owned() }
         });
-        let kind = format!("{} of worker {seat}", String::from_iter(words));
+        let kind = format!("{} of worker {owner}", String::from_iter(words));
 
         // Damage to a table that has yet to be copied reaches all copies.
-        let is_new_table = seat == host && rest.contains("/core-") && !is_copied(volumes, seat, rest);
+        let is_new_table = owner == host && rest.contains("/core-") && !is_copied(volumes, owner, rest);
         if !done.contains(&kind) && !is_new_table && path.metadata().unwrap().len() > 0 {
-            victims.insert(kind.clone(), Victim { kind, path, seat });
+            victims.insert(kind.clone(), Victim { kind, path, owner });
         }
     }
 
     victims.into_values().next()
 }
 
-fn is_copied(volumes: &[PathBuf], seat: usize, path: &str) -> bool {
-    let original = fs::read(volumes[seat].join(path)).ok();
-    volumes.iter().any(|volume| fs::read(volume.join(format!("copies/worker-{seat}/volume/{path}"))).ok() == original)
+fn is_copied(volumes: &[PathBuf], owner: usize, path: &str) -> bool {
+    let original = fs::read(volumes[owner].join(path)).ok();
+    volumes.iter().any(|volume| fs::read(volume.join(format!("copies/worker-{owner}/volume/{path}"))).ok() == original)
 }
 
 /// In the order of their names.

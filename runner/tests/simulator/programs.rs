@@ -35,7 +35,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many checkpoints were completed, in all runs.
 pub static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
 
-/// When each worker has last run its own seat with a standby, µs.
+/// When each worker has last run in its own process with a standby, µs.
 pub static COPIED_US: [AtomicU64; WORKERS_MAX] = [const { AtomicU64::new(0) }; WORKERS_MAX];
 /// The workers whose copies count, as `workers.json` has them; 0 while there are none, or they are being removed.
 static COPYING_WORKERS: AtomicUsize = AtomicUsize::new(0);

@@ -373,12 +373,12 @@ impl Scenario {
                 self.supervisor.kill(host);
                 self.lose_volume(host);
             } else if self.random.one_in(3) {
-                self.supervisor.lost_host = Some(victim.seat);
-                self.supervisor.kill(victim.seat);
+                self.supervisor.lost_host = Some(victim.owner);
+                self.supervisor.kill(victim.owner);
                 self.run_until(ABSENCE_US, |_| false);
                 self.supervisor.lost_host = None;
             } else {
-                self.supervisor.kill(self.random.pick(&[host, victim.seat]));
+                self.supervisor.kill(self.random.pick(&[host, victim.owner]));
             }
 
             self.expect_copies();

@@ -85,7 +85,7 @@ pub(super) fn forget_former_workers(directory: &Directory, stored_workers: usize
     let folders = directory.record.folders();
     (0..folders).try_for_each(|ordinal| {
         let volume = settings(&directory.path, ordinal, folders, folders, String::new());
-        (stored_workers..folders).try_for_each(|seat| directory::remove_folder(&volume.folder_of(seat)))
+        (stored_workers..folders).try_for_each(|worker| directory::remove_folder(&volume.folder_of(worker)))
     })
 }
 

@@ -1,4 +1,4 @@
-//! The model with its volumes in a bucket. Workers are lost, with or without their Raft logs, and a process whose seat has moved
+//! The model with its volumes in a bucket. Workers are lost, with or without their Raft logs, and a process whose lease has moved
 //! goes on as a zombie, for as long as it likes and with any outdated view of the log.
 
 use super::{Checked, End, Process, World};
@@ -12,7 +12,7 @@ pub(super) struct Failover {
     processes: Vec<Option<u64>>,
     /// Numbers processes and downloads.
     count: u64,
-    /// With their seats.
+    /// With the workers that they ran.
     zombies: Vec<(usize, Process)>,
     /// The bucket accepts a write from anyone.
     is_unfenced: bool,
@@ -47,10 +47,10 @@ impl World {
         Self { failover: Some(failover), ..Self::new(seed, workers, 1, None) }
     }
 
-    /// Copies a seat's volume, unless the process has the newest record already.
-    pub(super) fn download(&mut self, seat: usize) {
-        let volume = &self.volumes[seat];
-        let process = &mut self.processes[seat];
+    /// Copies a worker's volume, unless the process has the newest record already.
+    pub(super) fn download(&mut self, worker: usize) {
+        let volume = &self.volumes[worker];
+        let process = &mut self.processes[worker];
         if let Some(failover) = &mut self.failover
             && (process.session == 0 || volume.owner != process.session)
         {
@@ -59,12 +59,12 @@ impl World {
         }
     }
 
-    /// Appends a record to the seat's volume. Only the start of a run may take the volume from another process, and only if its
+    /// Appends a record to the worker's volume. Only the start of a run may take the volume from another process, and only if its
     /// copy is current. A process that is refused leaves its run.
-    pub(super) fn write_record(&mut self, seat: usize, is_start: bool) -> bool {
+    pub(super) fn write_record(&mut self, worker: usize, is_start: bool) -> bool {
         let Some(failover) = &mut self.failover else { return true };
-        let volume = &mut self.volumes[seat];
-        let process = &mut self.processes[seat];
+        let volume = &mut self.volumes[worker];
+        let process = &mut self.processes[worker];
         let is_accepted = volume.owner == process.session || is_start && volume.records == process.downloaded;
         if is_accepted || failover.is_unfenced {
             volume.owner = process.session;
@@ -93,40 +93,40 @@ impl World {
 
         let Some(failover) = &mut self.failover else { return };
         let view = self.history.len() - 1;
-        for (seat, (process, lease)) in self.processes.iter_mut().zip(&self.history[view].leases).enumerate() {
+        for (worker, (process, lease)) in self.processes.iter_mut().zip(&self.history[view].leases).enumerate() {
             if process.lease == *lease {
                 continue;
             }
-            let is_guest = |lease: &Option<Lease>| lease.is_some_and(|lease| usize::from(lease.worker) != seat);
+            let is_guest = |lease: &Option<Lease>| lease.is_some_and(|lease| usize::from(lease.worker) != worker);
             failover.counts.takeovers += u32::from(is_guest(lease));
             failover.counts.hand_backs += u32::from(is_guest(&process.lease) && !is_guest(lease));
             let before = std::mem::replace(process, Process { lease: *lease, view, ..Process::default() });
             if before.lease.is_some() && failover.zombies.len() < ZOMBIES_MAX {
-                failover.zombies.push((seat, before));
+                failover.zombies.push((worker, before));
             }
         }
     }
 
-    /// One step of a seat's holder, unless it is paused or dead; or of a zombie.
-    fn step(&mut self, seat: usize, has_zombies: bool) -> Checked {
+    /// One step of a lease's holder, unless it is paused or dead; or of a zombie.
+    fn step(&mut self, worker: usize, has_zombies: bool) -> Checked {
         let Some(failover) = &mut self.failover else { return Ok(()) };
         if !has_zombies || failover.zombies.is_empty() || self.random.below(4) > 0 {
-            return if self.processes[seat].lease.is_some_and(|lease| failover.is_alive(lease)) {
-                self.act(seat)
+            return if self.processes[worker].lease.is_some_and(|lease| failover.is_alive(lease)) {
+                self.act(worker)
             } else {
                 Ok(())
             };
         }
 
-        let (seat, zombie) = failover.zombies.swap_remove(self.random.below(failover.zombies.len()));
-        let holder = std::mem::replace(&mut self.processes[seat], zombie);
+        let (worker, zombie) = failover.zombies.swap_remove(self.random.below(failover.zombies.len()));
+        let holder = std::mem::replace(&mut self.processes[worker], zombie);
         // A worker that is cut off learns nothing more.
-        self.processes[seat].is_cut_off = self.random.below(20) > 0;
+        self.processes[worker].is_cut_off = self.random.below(20) > 0;
 
-        let acted = self.act(seat);
-        let zombie = std::mem::replace(&mut self.processes[seat], holder);
+        let acted = self.act(worker);
+        let zombie = std::mem::replace(&mut self.processes[worker], holder);
         if let Some(failover) = self.failover.as_mut().filter(|_| zombie.end.is_none()) {
-            failover.zombies.push((seat, zombie));
+            failover.zombies.push((worker, zombie));
         }
 
         acted

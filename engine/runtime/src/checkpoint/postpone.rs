@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_protocol::{Command, Phase};
 
-use crate::cluster::Seat;
+use crate::cluster::Participant;
 use crate::control::Control;
 use crate::ids::Epoch;
 use crate::wake::{IDLE_TIMEOUT, Wake};
@@ -66,7 +66,7 @@ impl Postponement {
     }
 
     /// The body of the thread; returns after [`Self::close`]. A checkpoint is due `every` epochs of `tick_ms`.
-    pub(crate) fn run(&self, seat: &Seat, control: &Control, every: u64, tick_ms: u64) {
+    pub(crate) fn run(&self, participant: &Participant, control: &Control, every: u64, tick_ms: u64) {
         let is_closed = || self.is_closed.load(Ordering::Acquire);
         let late = || self.late.0.load(Ordering::Acquire);
         let epochs = |time: Duration| (time.as_millis() as u64).div_ceil(tick_ms);
@@ -84,9 +84,9 @@ impl Postponement {
             let planned = self.late.1.load(Ordering::Relaxed);
             let since = Instant::now();
 
-            let mut state = seat.wait(0, Duration::ZERO);
+            let mut state = participant.wait(0, Duration::ZERO);
             let mut proposed = 0;
-            while state.complete + 1 == version && seat.is_in_run(&state) && !is_closed() {
+            while state.complete + 1 == version && participant.is_in_run(&state) && !is_closed() {
                 if self.cuts[version as usize % 2].fetch_max(state.postponed_cut, Ordering::Relaxed) < state.postponed_cut {
                     control.wake_cores();
                 }
@@ -96,9 +96,9 @@ impl Postponement {
                 let due = planned + epochs(since.elapsed());
                 if is_wanted && (proposed..due + lead.div_ceil(2)).contains(&state.postponed_cut) {
                     proposed = due + lead;
-                    seat.propose(Command::Postpone { version, epoch: proposed });
+                    participant.propose(Command::Postpone { version, epoch: proposed });
                 }
-                state = seat.wait(state.applied, POLL_INTERVAL);
+                state = participant.wait(state.applied, POLL_INTERVAL);
             }
         }
     }

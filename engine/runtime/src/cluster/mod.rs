@@ -9,12 +9,12 @@
 pub(crate) mod alignment;
 pub(crate) mod loopback;
 mod monitor;
+mod participant;
 mod peers;
-mod seat;
 pub(crate) mod standbys;
 pub(crate) mod wire;
 
 pub(crate) use monitor::Monitor;
+pub(crate) use participant::{Participant, state_lost};
 pub use peers::NetworkStats;
 pub(crate) use peers::{Arrivals, Peers};
-pub(crate) use seat::{Seat, state_lost};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_protocol::{Cause, Command, Phase};
 
-use super::{Peers, Seat};
+use super::{Participant, Peers};
 use crate::control::Control;
 
 /// How often local requests and fan-out are checked.
@@ -19,7 +19,7 @@ const START_NOTICE: Duration = Duration::from_secs(2);
 
 /// Watches one run.
 pub(crate) struct Monitor {
-    pub seat: Arc<Seat>,
+    pub participant: Arc<Participant>,
     /// `None` with one worker.
     pub peers: Option<Arc<Peers>>,
 }
@@ -30,7 +30,7 @@ impl Monitor {
         let is_over = self.watch(control);
         if !is_over {
             self.report_abort(control);
-            self.seat.propose(Command::Leave);
+            self.participant.propose(Command::Leave);
         }
         if let Some(peers) = &self.peers {
             peers.close(is_over);
@@ -46,9 +46,9 @@ impl Monitor {
         let mut requested = None;
 
         loop {
-            let state = self.seat.wait(applied, tick);
+            let state = self.participant.wait(applied, tick);
             applied = state.applied;
-            match self.seat.end(&state) {
+            match self.participant.end(&state) {
                 Some(Ok(_)) => return true,
                 Some(Err(failure)) if !control.is_aborted() => control.fail(failure),
                 Some(Err(_)) | None => {}
@@ -58,9 +58,9 @@ impl Monitor {
                 return false;
             }
 
-            let is_in_run = self.seat.is_in_run(&state);
+            let is_in_run = self.participant.is_in_run(&state);
             let rows_flow = is_in_run && state.started_us.is_some();
-            if let Some(reason) = self.seat.stop_request.get().filter(|_| !has_asked) {
+            if let Some(reason) = self.participant.stop_request.get().filter(|_| !has_asked) {
                 if self.peers.is_some() && !rows_flow {
                     let waited = requested.get_or_insert_with(Instant::now).elapsed();
                     if !is_in_run || state.phase != Phase::Restore || waited >= START_NOTICE {
@@ -69,7 +69,7 @@ impl Monitor {
                         return false;
                     }
                 } else if is_in_run {
-                    self.seat.propose(Command::Stop(reason.clone()));
+                    self.participant.propose(Command::Stop(reason.clone()));
                     has_asked = true;
                 }
             }
@@ -86,16 +86,16 @@ impl Monitor {
 
     fn report_abort(&self, control: &Control) {
         let cause = match (self.peers.as_ref().and_then(|peers| peers.lost()), control.failure()) {
-            (Some(peer), _) => return self.seat.propose(Command::Abort(Cause::LinkLost(peer as u16))),
+            (Some(peer), _) => return self.participant.propose(Command::Abort(Cause::LinkLost(peer as u16))),
             (None, Some(failure)) => Cause::Failed(failure.code as u16),
             (None, None) => Cause::Left,
         };
-        self.seat.propose(Command::Abort(cause));
+        self.participant.propose(Command::Abort(cause));
 
         let deadline = Instant::now() + ABORT_NOTICE;
-        let mut state = self.seat.wait(0, Duration::ZERO);
-        while self.seat.is_in_run(&state) && Instant::now() < deadline {
-            state = self.seat.wait(state.applied, TICK);
+        let mut state = self.participant.wait(0, Duration::ZERO);
+        while self.participant.is_in_run(&state) && Instant::now() < deadline {
+            state = self.participant.wait(state.applied, TICK);
         }
     }
 }

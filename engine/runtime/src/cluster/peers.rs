@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::error::ArrowError;
 use tiderace_protocol::{FRAME_BYTES_MAX, LinkError, Links, Network, Receiver};
 
-use super::seat::interrupted;
+use super::participant::interrupted;
 use super::wire::{self, EncodedRows, FeedMessage, Gossip, Lane, Message};
 use crate::batch::DeltaBatch;
 use crate::cluster::alignment::Alignment;

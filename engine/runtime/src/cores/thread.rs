@@ -11,7 +11,7 @@ use std::time::Duration;
 use tiderace_protocol::{Command, Ending};
 
 use crate::checkpoint::WarmState;
-use crate::cluster::Seat;
+use crate::cluster::Participant;
 use crate::control::{Control, at_node, panicked, panicked_over_rows};
 use crate::cores::affinity::{Cpu, prefer_node};
 use crate::cores::gate::Gate;
@@ -30,7 +30,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct CoreThread {
     pub control: Arc<Control>,
     pub gate: Arc<Gate>,
-    pub seat: Arc<Seat>,
+    pub participant: Arc<Participant>,
     /// The number of core threads that haven't ended.
     pub running: Arc<AtomicUsize>,
     /// Set if callers run the core.
@@ -93,7 +93,7 @@ impl CoreThread {
 
         let roll_back = || {
             if let Some((warm, volume)) = &self.warm {
-                warm.roll_back(self.seat.worker, id, volume);
+                warm.roll_back(self.participant.worker, id, volume);
             }
         };
 
@@ -125,7 +125,7 @@ impl CoreThread {
         let id = links.core();
         let control = &self.control;
         let gate = &self.gate;
-        let loaded = LoadedCore::load(plan, id, self.warm.as_ref().map(|(warm, _)| warm.take(self.seat.worker, id)))?;
+        let loaded = LoadedCore::load(plan, id, self.warm.as_ref().map(|(warm, _)| warm.take(self.participant.worker, id)))?;
         gate.loaded.fetch_add(1, Ordering::AcqRel);
         control.wake_all();
 
@@ -158,7 +158,11 @@ impl CoreThread {
     fn report_end(&self, plan: &CorePlan) {
         let is_last = self.gate.drained.fetch_add(1, Ordering::AcqRel) + 1 == plan.placement.cores_each;
         if is_last && plan.checkpoints.is_none() && !self.control.is_aborted() {
-            self.seat.propose(Command::Drained(if self.control.is_stopped() { Ending::Stopped } else { Ending::Finished }));
+            self.participant.propose(Command::Drained(if self.control.is_stopped() {
+                Ending::Stopped
+            } else {
+                Ending::Finished
+            }));
         }
     }
 

@@ -20,7 +20,7 @@ use tiderace_protocol::{Command, Join, Phase, Pieces, State, Step};
 
 use crate::checkpoint::{Coordinator, Directory};
 use crate::cluster::alignment::Alignment;
-use crate::cluster::{Peers, Seat};
+use crate::cluster::{Participant, Peers};
 use crate::connect::JobRun;
 use crate::control::{Control, at_node, panicked_over_rows};
 use crate::cores::CorePlan;
@@ -59,7 +59,7 @@ pub(crate) struct Setup {
     pub options: RunOptions,
     pub placement: Placement,
     pub control: Arc<Control>,
-    pub seat: Arc<Seat>,
+    pub participant: Arc<Participant>,
     pub gate: Arc<Gate>,
     pub peers: Option<Arc<Peers>>,
     pub alignment: Arc<Alignment>,
@@ -146,22 +146,22 @@ impl Driver {
     }
 
     fn follow(&mut self) -> Result<()> {
-        let seat = self.setup.seat.clone();
+        let participant = self.setup.participant.clone();
         let control = self.setup.control.clone();
 
         // Alone and without checkpoints, nothing is left to agree on once rows flow.
         let leaves_early = self.begun.is_some() && self.directory.is_none();
-        seat.propose(Command::Join(Box::new(self.join()?)));
+        participant.propose(Command::Join(Box::new(self.join()?)));
 
         if control.is_aborted() {
             // The monitor may have left before this join, which would then start a run without this worker.
-            seat.propose(Command::Leave);
+            participant.propose(Command::Leave);
         }
 
         let mut applied = 0;
         let mut reported = None;
         while !control.is_aborted() {
-            let state = seat.wait(applied, POLL_INTERVAL);
+            let state = participant.wait(applied, POLL_INTERVAL);
             applied = state.applied;
             if self.run.as_ref().is_some_and(|(run, _)| *run == state.run) {
                 self.catch_up(&state)?;
@@ -171,33 +171,33 @@ impl Driver {
                 break;
             }
 
-            if let Some(end) = seat.end(&state) {
+            if let Some(end) = participant.end(&state) {
                 let outcome = end?.clone();
                 // A job that had finished before has no run, and its cores still wait.
                 self.open_gate(|gate| _ = gate.plan.set(None));
-                seat.outcome.get_or_init(|| outcome);
-                seat.propose(Command::Leave);
+                participant.outcome.get_or_init(|| outcome);
+                participant.propose(Command::Leave);
                 break;
             }
 
             let mut pieces = Vec::new();
-            if !self.withheld.is_empty() && seat.is_in_run(&state) && state.phase != Phase::Join {
-                let awaited: Vec<u64> = state.awaited_parts(seat.worker).collect();
+            if !self.withheld.is_empty() && participant.is_in_run(&state) && state.phase != Phase::Join {
+                let awaited: Vec<u64> = state.awaited_parts(participant.worker).collect();
                 pieces = std::mem::take(&mut self.withheld).into_iter().filter(|of| awaited.contains(&of.hash)).collect();
             }
 
-            if let Step::Work(phase) = seat.step(&state)
+            if let Step::Work(phase) = participant.step(&state)
                 && reported.replace((phase, state.version())) != Some((phase, state.version()))
                 && let Some(mut report) = self.work(phase, &state)?
             {
                 if let Command::Prepared { part, .. } = &mut report {
-                    pieces = part.reduce(seat.worker as u16, REPORTED_PART_BYTES_MAX);
+                    pieces = part.reduce(participant.worker as u16, REPORTED_PART_BYTES_MAX);
                 }
-                seat.propose(report);
+                participant.propose(report);
             }
 
             for pieces in pieces {
-                seat.propose(Command::Pieces(Box::new(pieces)));
+                participant.propose(Command::Pieces(Box::new(pieces)));
             }
         }
 
@@ -205,19 +205,19 @@ impl Driver {
     }
 
     fn join(&mut self) -> Result<Join> {
-        let Setup { options, placement, seat, .. } = &self.setup;
+        let Setup { options, placement, participant, .. } = &self.setup;
         let mut join = Join {
             cores: placement.cores_each as u16,
             vnodes: options.max_parallelism,
             now_us: self.clock.now_us(),
-            ..seat.join.clone()
+            ..participant.join.clone()
         };
 
         if let (Some(directory), Some(checkpoints)) = (&self.directory, &options.checkpoints) {
             directory.describe(&mut join)?;
             let stored = join.checkpoint.iter_mut().chain(join.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
             let parts = stored.flat_map(|checkpoint| &mut checkpoint.parts).filter(|_| !Defect::JoinsWithAllPieces.is_on());
-            self.withheld = parts.flat_map(|part| part.reduce(seat.worker as u16, JOINED_PART_BYTES_MAX)).collect();
+            self.withheld = parts.flat_map(|part| part.reduce(participant.worker as u16, JOINED_PART_BYTES_MAX)).collect();
             join.reopens_finished = checkpoints.reopens_finished;
         } else {
             join.expects_checkpoint = false;
@@ -254,7 +254,7 @@ impl Driver {
         let ahead_us = started_us.saturating_sub(self.clock.now_us());
         if ahead_us <= CLOCK_SKEW_US_MAX {
             // The other worker may only have been early. If not, no row may be written with this time.
-            if state.latest_clock() == self.setup.seat.worker && state.clock_spread_us() > CLOCK_SKEW_US_MAX {
+            if state.latest_clock() == self.setup.participant.worker && state.clock_spread_us() > CLOCK_SKEW_US_MAX {
                 tracing::warn!(
                     "the clock of this worker may be up to {} s ahead of another's",
                     state.clock_spread_us() / 1_000_000
@@ -266,7 +266,7 @@ impl Driver {
         }
 
         let other = state.latest_clock();
-        let own = self.setup.seat.worker;
+        let own = self.setup.participant.worker;
         let seconds = ahead_us / 1_000_000;
         let message = format!("the clock of worker {other} is {seconds} s ahead of that of worker {own}");
         Err(Diagnostic::new(Code::PeerMismatch, message).hint("set the clocks of their machines right, and start both again"))
@@ -320,11 +320,11 @@ impl Driver {
     /// The first step of a run. Nothing outside this process changes until the checkpoint is known to fit the plan.
     fn begin(&mut self, state: &State) -> Result<()> {
         self.set_clock(self.found_time_us(state))?;
-        let Setup { graph, options, placement, control, seat, .. } = &self.setup;
+        let Setup { graph, options, placement, control, participant, .. } = &self.setup;
         let mut run = JobRun::new(&options.name, placement.cores(), options.memory_bytes, control.clone())
             .shared_by(graph.io_tables())
             .on_worker(placement.worker, placement.workers, state.joined_us)
-            .with_generation(seat.job_uid.as_deref(), self.directory.is_some().then_some(state.job.as_str()), state.run);
+            .with_generation(participant.job_uid.as_deref(), self.directory.is_some().then_some(state.job.as_str()), state.run);
         run.prefers_latency = self.setup.options.tuning.prefers_latency;
         run.has_other_revisions = !state.revisions.is_empty();
 
@@ -337,16 +337,17 @@ impl Driver {
             return sinks.iter().try_for_each(|(name, sink)| sink.planned().begin(&run).map_err(|e| at_node(e, "sink", name)));
         };
 
-        let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, control.clone(), seat.standbys.clone())?);
+        let coordinator =
+            Arc::new(Coordinator::new(directory, state, graph, options, control.clone(), participant.standbys.clone())?);
         let publishing = coordinator.clone();
         let postponing = coordinator.clone();
-        let seat = seat.clone();
+        let participant = participant.clone();
         let tick_ms = options.interval_ms;
 
         self.coordinator = Some(coordinator.clone());
         self.spawn("publish", move |_| publishing.run_publisher())?;
         self.spawn("postpone", move |control| {
-            postponing.postponement.run(&seat, control, postponing.every, tick_ms);
+            postponing.postponement.run(&participant, control, postponing.every, tick_ms);
             Ok(())
         })?;
         self.awaits_first_checkpoint = coordinator.cuts_at_once;

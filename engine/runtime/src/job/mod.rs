@@ -17,7 +17,7 @@ use self::pulse::Pulse;
 use self::worker::Worker;
 use crate::checkpoint::{Directory, not_resumable};
 use crate::cluster::alignment::Alignment;
-use crate::cluster::{Monitor, NetworkStats, Peers, Seat};
+use crate::cluster::{Monitor, NetworkStats, Participant, Peers};
 use crate::connect::ConnectorStatus;
 use crate::control::{Control, IoThread};
 use crate::cores::affinity::cpus_for;
@@ -43,7 +43,7 @@ use crate::spill::BUDGET_BYTES_MIN;
 pub struct Job {
     control: Arc<Control>,
     graph: Arc<Graph>,
-    seat: Arc<Seat>,
+    participant: Arc<Participant>,
     /// Whether it was started with a worker, so that stops go through the log.
     is_member: bool,
     peers: Option<Arc<Peers>>,
@@ -81,7 +81,7 @@ impl Job {
         let mut job = Self {
             inline: control.is_inline.then(Arc::default),
             control: Arc::new(control),
-            seat: Arc::new(worker.map_or_else(Seat::alone, Worker::next_seat)),
+            participant: Arc::new(worker.map_or_else(Participant::alone, Worker::next_participant)),
             is_member: worker.is_some(),
             peers: None,
             to_open: placement.cores_each * (1 + graph.sources().count()) + 1,
@@ -113,7 +113,7 @@ impl Job {
         let directory = self.open_checkpoints(&options, placement)?;
         let graph = self.graph.clone();
         let control = self.control.clone();
-        let seat = self.seat.clone();
+        let participant = self.participant.clone();
         let credits = Arc::new(Credits::new(&graph, placement.cores()));
         let alignment = Arc::new(Alignment::new(&graph, placement));
         let remote = peer.map(|worker| {
@@ -128,18 +128,25 @@ impl Job {
         for links in Links::mesh(placement, &credits, &control, remote) {
             let control = control.clone();
             let gate = gate.clone();
-            let seat = seat.clone();
+            let participant = participant.clone();
             let running = self.running.clone();
-            let thread =
-                CoreThread { control, gate, seat, running, inline: self.inline.clone(), cpu: cpus.next(), warm: warm.clone() }
-                    .spawn(&options.name, links)?;
+            let thread = CoreThread {
+                control,
+                gate,
+                participant,
+                running,
+                inline: self.inline.clone(),
+                cpu: cpus.next(),
+                warm: warm.clone(),
+            }
+            .spawn(&options.name, links)?;
             self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
         }
 
         let io_thread =
             |node: &str| IoThread { node: node.to_owned(), kind: "coordination", core: CoreId(placement.local().start as u16) };
         if self.is_member {
-            let monitor = Monitor { seat: seat.clone(), peers: self.peers.clone() };
+            let monitor = Monitor { participant: participant.clone(), peers: self.peers.clone() };
             control.clone().spawn_io(io_thread("monitor"), move |control| {
                 monitor.run(control);
                 Ok(())
@@ -149,8 +156,16 @@ impl Job {
         // With nobody to wait for, sources and sinks have begun when this returns.
         let (begun, has_begun) = channel();
         let begun = (!self.is_member).then_some(begun);
-        let setup =
-            Setup { graph, options, placement, control: control.clone(), seat, gate, peers: self.peers.clone(), alignment };
+        let setup = Setup {
+            graph,
+            options,
+            placement,
+            control: control.clone(),
+            participant,
+            gate,
+            peers: self.peers.clone(),
+            alignment,
+        };
         let driver = Driver::new(setup, directory, begun);
         control.spawn_io(io_thread("driver"), move |_| {
             driver.run();
@@ -221,7 +236,7 @@ impl Job {
 
     fn request_stop(&self, reason: StopReason) {
         if self.is_member {
-            self.seat.stop_request.get_or_init(|| reason);
+            self.participant.stop_request.get_or_init(|| reason);
         } else {
             self.control.stop();
         }
@@ -231,14 +246,14 @@ impl Job {
     /// this worker has left it.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
-        self.seat.outcome.get().cloned()
+        self.participant.outcome.get().cloned()
     }
 
     /// What this worker is waiting for, such as "workers 1, 2 to join".
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
         let peers = self.peers.as_ref()?;
-        self.seat.waiting_for().or_else(|| Some(format!("a connection to worker {}", peers.unconnected()?)))
+        self.participant.waiting_for().or_else(|| Some(format!("a connection to worker {}", peers.unconnected()?)))
     }
 
     /// Whether [`Self::wait`] has abandoned a thread in a blocking call. That thread may still write and holds the lock of the

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tiderace_protocol::{Join, LocalLog, Log, Network, State, Ticket};
 
 use crate::checkpoint::WarmState;
-use crate::cluster::Seat;
+use crate::cluster::Participant;
 use crate::cluster::loopback::Loopback;
 use crate::cluster::standbys::Standbys;
 
@@ -114,13 +114,13 @@ impl Worker {
         Self { network: wrap(self.network), ..self }
     }
 
-    /// Its seat in the next run.
-    pub(crate) fn next_seat(&self) -> Seat {
+    /// Its part in the next run.
+    pub(crate) fn next_participant(&self) -> Participant {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let ticket = Ticket { incarnation: self.incarnation, process: self.process, attempt };
-        let mut seat = Seat::new(self.log.clone(), self.index, ticket, self.join.clone());
-        seat.job_uid = self.job_uid.clone();
-        seat.standbys = self.standbys.clone();
-        seat
+        let mut participant = Participant::new(self.log.clone(), self.index, ticket, self.join.clone());
+        participant.job_uid = self.job_uid.clone();
+        participant.standbys = self.standbys.clone();
+        participant
     }
 }

@@ -1,4 +1,5 @@
-//! What a job's reconciliation needs of snapshots. The controllers of the snapshots themselves, in `crate::snapshots`, build on it.
+//! What a job's reconciliation needs of snapshots. The controllers of the snapshots themselves, in `crate::snapshots`, build on
+//! it.
 
 pub(crate) mod cron;
 mod health;

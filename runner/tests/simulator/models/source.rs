@@ -31,7 +31,7 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
 };
 /// A table of this name has upserts by `k`, each of which is in all partitions.
 pub const UPSERTS: ConnectorSpec = ConnectorSpec { name: "upserts", ..SPEC };
-/// A table of this name inserts and retracts [items](Record::item).
+/// A table of this name inserts and retracts [items](SourceRecord::item).
 pub const CHANGES: ConnectorSpec = ConnectorSpec {
     name: "changes",
     options: &[OptionSpec::new("scan.startup.mode", OptionType::Text).doc("Where it starts")],

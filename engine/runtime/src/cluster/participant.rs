@@ -12,7 +12,7 @@ use crate::error::{Code, Diagnostic, Result};
 
 /// Shared by the threads that propose commands for a run.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Participant {
     log: Arc<dyn Log>,
     pub worker: usize,
     ticket: Ticket,
@@ -28,12 +28,12 @@ pub(crate) struct Seat {
     pub outcome: OnceLock<Outcome>,
 }
 
-impl Seat {
+impl Participant {
     pub(crate) fn new(log: Arc<dyn Log>, worker: usize, ticket: Ticket, join: Join) -> Self {
         Self { log, worker, ticket, join, job_uid: None, standbys: None, stop_request: OnceLock::new(), outcome: OnceLock::new() }
     }
 
-    /// The seat of a job that runs in this process alone.
+    /// The only participant of a job that runs in this process alone.
     pub fn alone() -> Self {
         Self::new(Arc::new(LocalLog::new(State::new(1))), 0, Ticket::default(), Join::default())
     }
@@ -51,7 +51,7 @@ impl Seat {
         state.step(self.worker, &self.ticket)
     }
 
-    /// Whether `state` describes the run of this seat.
+    /// Whether `state` describes the run that it takes part in.
     pub fn is_in_run(&self, state: &State) -> bool {
         state.phase != Phase::Join && state.members.get(self.worker).is_some_and(|member| member.ticket == Some(self.ticket))
     }
