@@ -18,9 +18,17 @@ pub fn describe(name: &str, options: &Options) -> Result<FoundTable> {
     Ok(table)
 }
 
-/// Asks a connector for the tables that `options` cover.
+/// Asks a connector for the tables that `options` cover, and that the user may read.
 #[doc(hidden)]
 pub fn list(options: &Options) -> Result<Vec<ListedTable>> {
+    let mut tables = list_with_denied(options)?;
+    tables.retain(|table| !table.is_denied);
+    Ok(tables)
+}
+
+/// Like [`list`], with the names of the other tables where the system tells them.
+#[doc(hidden)]
+pub fn list_with_denied(options: &Options) -> Result<Vec<ListedTable>> {
     ability(options, Connector::lister)?(options)
 }
 

@@ -25,7 +25,7 @@ use std::path::Path;
 
 pub use crate::format::csv::header::folded;
 #[doc(hidden)]
-pub use described::{declare, describe, list};
+pub use described::{declare, describe, list, list_with_denied};
 pub use given::Given;
 pub use name::{literal, of_path, quoted};
 pub use statement::FoundTable;

@@ -54,13 +54,16 @@ pub struct ListedTable {
     pub options: Vec<(String, String)>,
     /// Its columns and key.
     pub description: TableDescription,
+    /// The user may not read the table, so only its name is known.
+    #[doc(hidden)]
+    pub is_denied: bool,
 }
 
 impl ListedTable {
     /// A table without a namespace and options.
     #[must_use]
     pub fn new(name: String, description: TableDescription) -> Self {
-        Self { namespace: None, name, options: Vec::new(), description }
+        Self { namespace: None, name, options: Vec::new(), description, is_denied: false }
     }
 
     /// The name, after its namespace and a dot if it has one.

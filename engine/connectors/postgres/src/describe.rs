@@ -16,12 +16,14 @@ use crate::server::Server;
 const COLUMNS_MAX: usize = 1_000_000;
 /// The most dimensions that the server allows.
 const DIMENSIONS_MAX: usize = 6;
+/// The most tables that are named although the user may not read them.
+const DENIED_MAX: usize = 100_000;
 
-/// The tables of a whole database: those that the user may use, without the server's, those of extensions and our own.
+/// The tables of a whole database, without the server's, those of extensions and our own.
 const ALL_TABLES: &str = "relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^(pg_|information_schema$)' \
     AND relname NOT IN ('tiderace_commits', 'tiderace_fences', 'tiderace_writes') \
-    AND has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT, INSERT') \
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')";
+const IS_GRANTED: &str = "(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT, INSERT'))";
 
 /// Its fields are the columns of [`query`].
 type Row = [String; 15];
@@ -31,9 +33,8 @@ pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
         return list(options);
     }
     let condition = options.text("table-name").map(|name| format!("c.oid = {}::regclass", literal(name)));
-    with_connection(&crate::jdbc::url::server(options)?, |connection| {
-        tables(connection, condition.as_deref().unwrap_or(ALL_TABLES), false)
-    })
+    let condition = condition.unwrap_or_else(|| format!("{ALL_TABLES} AND {IS_GRANTED}"));
+    with_connection(&crate::jdbc::url::server(options)?, |connection| tables(connection, &condition, false))
 }
 
 pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
@@ -44,16 +45,19 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
             Some(name) => crate::catalog::named(connection, "nspname", name, "pg_namespace WHERE true")?,
             None => "true".to_owned(),
         };
-        let Some(table) = table else { return tables(connection, &format!("{schemas} AND {ALL_TABLES}"), true) };
+        let granted = format!("{schemas} AND {ALL_TABLES} AND {IS_GRANTED}");
+        let Some(table) = table else {
+            let mut all = tables(connection, &granted, true)?;
+            all.extend(denied_tables(connection, &schemas)?);
+            return Ok(all);
+        };
 
         // A partition is listed only by its own name.
         let exact = format!("{schemas} AND relkind IN ('r', 'p') AND relname = {}", literal(table));
         match tables(connection, &exact, true)? {
-            none if none.is_empty() => tables(
-                connection,
-                &format!("{schemas} AND {ALL_TABLES} AND relname ~ {}", literal(&format!("^(?:{table})$"))),
-                true,
-            ),
+            none if none.is_empty() => {
+                tables(connection, &format!("{granted} AND relname ~ {}", literal(&format!("^(?:{table})$"))), true)
+            }
             found => Ok(found),
         }
     })?;
@@ -132,6 +136,21 @@ fn tables(connection: &mut Connection, condition: &str, is_capture: bool) -> PgR
         return Err(error.hint("name the table that you need").into());
     }
     rows.chunk_by(|one, next| one[..2] == next[..2]).map(|columns| table(columns, is_capture)).collect()
+}
+
+/// The tables that the user may not read, without their columns. `schemas` is a condition on `pg_namespace`.
+fn denied_tables(connection: &mut Connection, schemas: &str) -> PgResult<Vec<ListedTable>> {
+    let rows = connection.rows(&format!(
+        "SELECT nspname, relname, pg_table_is_visible(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+         WHERE {schemas} AND {ALL_TABLES} AND NOT {IS_GRANTED} ORDER BY nspname, relname LIMIT {DENIED_MAX}"
+    ))?;
+    let denied = |[schema, name, is_visible]: [String; 3]| {
+        let mut table = ListedTable::new(name, TableDescription::new(Arc::new(Schema::empty())));
+        table.namespace = (is_visible != "t").then_some(schema);
+        table.is_denied = true;
+        table
+    };
+    Ok(rows.into_iter().map(denied).collect())
 }
 
 fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {

@@ -12,8 +12,8 @@ impl DatabaseCopy {
             let name = name_in_target(&table);
             let copied = database.tables.get(&name).filter(|copied| copied.stage == Stage::Copied && copied.is_of(&table));
             let sentences = match copied {
-                Some(copied) => self.omitted_columns(copied, table),
-                None => {
+                Some(copied) if !table.is_denied => self.omitted_columns(copied, table),
+                _ => {
                     let why = obstacle(&table).unwrap_or("the job has not taken it up");
                     vec![format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))]
                 }

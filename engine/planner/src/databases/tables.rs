@@ -120,6 +120,16 @@ impl DatabaseCopy {
         let mut existing = BTreeSet::new();
         let mut refused = Vec::new();
 
+        // A new warning restarts the job, so this one doesn't name the tables, which others may create all the time.
+        if listed.iter().any(|table| table.is_denied && self.includes(&table.full_name())) {
+            now.warnings.push(format!(
+                "some tables of `{}` are not copied, as the user may not read them; `tiderace verify` names them. \
+                 Grant SELECT on them, or leave them out with EXCLUDING TABLE",
+                self.source
+            ));
+        }
+        listed.retain(|table| !table.is_denied);
+
         // A job's names are case-insensitive.
         let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
         let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
@@ -326,7 +336,9 @@ pub(super) fn name_in_target(table: &ListedTable) -> String {
 pub(super) fn obstacle(table: &ListedTable) -> Option<&str> {
     let description = &table.description;
     let columns = table.description.schema.fields();
-    if description.primary_key.is_empty() {
+    if table.is_denied {
+        Some("the user may not read it")
+    } else if description.primary_key.is_empty() {
         Some("it has no primary key")
     } else if let Some(note) = description.notes.first() {
         Some(note)

@@ -143,7 +143,7 @@ pub(super) fn follow_tables(
 }
 
 fn list(copy: &DatabaseCopy, secrets: &Secrets) -> Result<Vec<ListedTable>> {
-    infer::list(&copy.source_options).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
+    infer::list_with_denied(&copy.source_options).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
 }
 
 fn history(

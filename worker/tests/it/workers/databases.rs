@@ -364,6 +364,31 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
 }
 
 #[test]
+fn a_table_that_was_never_granted_is_reported() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql(
+        "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1); GRANT SELECT ON a TO cdc;
+         CREATE TABLE private (id int PRIMARY KEY); CREATE PUBLICATION copy FOR ALL TABLES WITH (publish_via_partition_root);
+         REVOKE pg_read_all_data FROM cdc; ALTER ROLE cdc NOSUPERUSER",
+    );
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES EXCLUDING TABLE 'private'")));
+    let verify = || command(&site, &["verify", "job.sql", "--wait", "1ms"]);
+
+    let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
+    job.until("equal tables", || verify().exit == 0);
+
+    source.sql("CREATE TABLE b (id int PRIMARY KEY); INSERT INTO b VALUES (1)");
+    let verified = verify();
+    assert_eq!(verified.exit, 4);
+    assert!(verified.rows.contains("`x.shop.b` is not copied: the user may not read it"), "{}", verified.rows);
+    crate::savepoints::until("the warning", || job.notes().contains("some tables of `x.shop` are not copied"));
+
+    source.sql("GRANT SELECT ON b TO cdc");
+    job.until("the granted table", || in_lake(&site, "ice/copy/b", "id") == ["1"]);
+}
+
+#[test]
 fn inherited_tables_odd_names_and_infinite_values_are_copied() {
     let source = Server::postgres();
     let site = Site::new();
