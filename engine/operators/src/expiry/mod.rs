@@ -249,6 +249,10 @@ impl Operator for Expiring {
         self.operator.forgetting()
     }
 
+    fn only_consolidates(&self) -> bool {
+        self.operator.only_consolidates()
+    }
+
     fn moves_by_vnode(&self) -> bool {
         self.operator.moves_by_vnode()
     }

@@ -253,7 +253,9 @@ fn decode_function(name: &Ident, create: CreateTable) -> FunctionDefinition {
 
     for kind in ClauseKind::ALL {
         let key = clause_key(kind);
-        let Some(text) = function.options.text(&key).map(str::to_owned) else { continue };
+        // `Options::text` would record the key as read.
+        let found = function.options.iter().find(|(own, _)| *own == key);
+        let Some(text) = found.map(|(_, text)| text.into_owned()) else { continue };
         function.clauses.push(Clause { kind, text, span: function.options.span(&key) });
         function.options = function.options.without(&[&key]);
     }
