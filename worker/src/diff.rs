@@ -8,14 +8,15 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{OperatorVerdict, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 use tiderace_engine::runtime::remote::{LocalCopy, is_remote};
 use tiderace_engine::runtime::restore::{Shape, StoredCheckpoint};
+use tiderace_node::job::planning::{self, Demand, Given};
+use tiderace_node::job::{machine, plan_check};
+use tiderace_node::job_file::JobFile;
 
 use crate::args::restore::ConsentArgs;
 use crate::args::{CheckFormat, JobArgs};
 use crate::exit::Exit;
-use crate::job::planning::{self, Demand, Given};
+use crate::job::given;
 use crate::job::restore::previous_job;
-use crate::job::{machine, plan_check};
-use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::report::Located;
@@ -107,7 +108,7 @@ impl Comparison {
     fn of(console: &Console, arguments: &DiffArgs) -> Result<Self, Exit> {
         let alone = |error| console.refuse_alone(error);
         let file = console.read(&arguments.new)?;
-        let given = Given::to_plan(&arguments.new, &file).map_err(alone)?;
+        let given = given::to_plan(&arguments.new, &file).map_err(alone)?;
         let shape = shape_of(arguments, &file).map_err(alone)?;
         let in_new = |errors: Diagnostics| console.refuse(&Located::in_sql(&errors, &file), &errors);
         let planner = planning::planner(&file, &given, shape.cores);
@@ -238,7 +239,7 @@ fn old_job(console: &Console, arguments: &DiffArgs, cores: usize) -> Result<Prev
 
     let old = JobArgs { job: arguments.old.clone(), ..arguments.new.clone() };
     let file = console.read(&old)?;
-    let given = Given::to_plan(&old, &file).map_err(|error| console.refuse_alone(error))?;
+    let given = given::to_plan(&old, &file).map_err(|error| console.refuse_alone(error))?;
     let planner = planning::planner(&file, &given, cores);
     planner.plan(&file.sql).map_err(|errors| console.refuse(&Located::in_sql(&errors, &file), &errors))?;
     Ok(PreviousJob::new(planner, &file.sql))

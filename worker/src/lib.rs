@@ -1,4 +1,4 @@
-//! The `tiderace` program: the command line, and the process of a Kubernetes worker.
+//! The `tiderace` program: the command line and its tools. The process of a worker is `tiderace-node`.
 //!
 //! ```text
 //! arguments ─ command ─▶ job file ─ crds ─▶ SQL, options ─ engine::plan ─▶ graph ─ engine::runtime ─▶ rows on stdout
@@ -13,23 +13,26 @@
 //! | module | what it does |
 //! |---|---|
 //! | `args`, `exit`, `signals` | a command's arguments, and how it ends |
-//! | `job_file` | reads a manifest or a file of SQL |
+//! | `allocator`, `log` | the memory and the log of a server |
 //! | `output` | errors, progress, tables and summaries |
-//! | `job` | plans a job, checks it and chooses its state |
-//! | `serving` | the ports that clients connect to |
+//! | `job` | the connectors of this build, and the job of a command line |
+//! | `listen` | the ports of `run --listen` |
 //! | `top` | watches the jobs of this machine |
 //! | `diff`, `job_test`, `query`, `savepoint` | the commands of those names, and `test` |
 //! | `resync` | has a running job reconcile its targets |
 //! | `foreground` | what `run` needs with one process and with several |
 //! | `workers` | `run --workers`: a supervisor and its processes |
 //! | `run` | runs a job in one process |
-//! | `serve`, `transfer` | the process of a worker, and the files that it exchanges with others |
+//! | `reader`, `serve` | the servers: a reader of views, and a node |
+//! | `archive`, `snapshot_commands` | the commands that the operator and its plugin run in pods |
 //! | `inspect`, `reference`, `verify` | stored state, generated documentation, and the comparison of targets with results |
 //! | `cli` | parses the command line, and calls the command |
 //! | `legacy` | the command-line types of earlier releases |
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
+mod allocator;
+mod archive;
 mod args;
 mod cli;
 mod diff;
@@ -37,27 +40,37 @@ pub mod exit;
 mod foreground;
 mod inspect;
 mod job;
-pub mod job_file;
 mod job_test;
 mod legacy;
+mod listen;
+mod log;
 mod output;
 mod query;
+mod reader;
 mod reference;
 mod resync;
 mod run;
 mod savepoint;
 pub mod serve;
-mod serving;
 mod signals;
+mod snapshot_commands;
 mod top;
-mod transfer;
 mod verify;
 mod workers;
 
 pub use cli::{main_with_arguments, main_with_exit_code};
-pub use job::machine;
 pub use output::{progress, report, result_table, summary, text_table};
 pub use reference::{book, error_pages, listing};
+
+/// Reads a job: a manifest or bare SQL.
+pub mod job_file {
+    pub use tiderace_node::job_file::{JOB_BYTES_MAX, JobFile, SourceText, Unusable};
+}
+
+/// The cores and memory available to this process.
+pub mod machine {
+    pub use tiderace_node::job::machine::{cores_available, memory_available_bytes, memory_peak_bytes};
+}
 
 /// The arguments of the commands.
 pub mod command {

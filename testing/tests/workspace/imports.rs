@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::ROOT;
 
-const CRATES: [&str; 5] = ["engine/connect", "engine/planner", "engine/runtime", "operator", "worker"];
+const CRATES: [&str; 6] = ["engine/connect", "engine/planner", "engine/runtime", "node", "operator", "worker"];
 
 fn files(path: &Path) -> Vec<PathBuf> {
     if path.is_dir() {

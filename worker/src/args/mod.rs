@@ -13,12 +13,12 @@ use clap_complete::Shell;
 use tiderace_crds::{MemorySize, admin};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::remote::is_remote;
+use tiderace_node::config::TERMINATION_LOG;
 
 use self::restore::RestoreArgs;
 use self::serving::{ListenArgs, ServingArgs};
 
 /// Where the kubelet reads why a container has ended.
-pub(crate) const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The flags that don't apply to workers which find each other.
 const SET_BY_GOSSIP: [&str; 4] = ["planner", "workers", "peers", "deploy_epoch"];
 const PREVIOUS_DIRECTORY_VARIABLE: &str = "TIDERACE_PREVIOUS_DIRECTORY";

@@ -81,8 +81,8 @@ pub(crate) enum Command {
     Serve(ServeArgs),
 
     /// Copy a running job's views, and answer its clients through its restarts
-    #[command(after_help = crate::serve::reader::HELP)]
-    Read(crate::serve::reader::ReadArgs),
+    #[command(after_help = crate::reader::HELP)]
+    Read(crate::reader::ReadArgs),
 
     /// List the SQL functions
     Functions(ListArgs),
@@ -100,7 +100,7 @@ pub(crate) enum Command {
     Inspect(InspectCommand),
 
     #[command(flatten)]
-    Transfer(crate::transfer::Command),
+    Transfer(crate::snapshot_commands::Command),
 
     /// Generate a shell completion script
     #[command(after_help = help::COMPLETIONS)]

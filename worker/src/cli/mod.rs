@@ -12,21 +12,23 @@ use clap::{CommandFactory, Parser};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
+use tiderace_node::job::planning::{self, Demand};
+use tiderace_node::job::{checkpoints, machine, plan_check};
+use tiderace_node::job_file::JobFile;
+use tiderace_node::termination;
 
 use self::command::{Cli, Command, InspectSubject};
 use crate::args::{self, CheckCommand, CheckFormat, ExplainArgs, JobArgs, LogFormat, PlanFormat};
 use crate::exit::{Exit, Outcome};
-use crate::job::planning::{self, Demand, Given};
-use crate::job::{checkpoints, machine, plan_check, slots};
-use crate::job_file::JobFile;
+use crate::job::given;
+use crate::job::{check, drop_slots};
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::plan_picture;
 use crate::output::progress::counted;
 use crate::output::report::Located;
 use crate::reference::{error_pages, listing};
-use crate::serve::termination;
-use crate::{diff, inspect, job_test, query, run, savepoint, serve, top, transfer, workers};
+use crate::{diff, inspect, job_test, query, reader, run, savepoint, serve, snapshot_commands, top, workers};
 
 /// Runs the command that the process's arguments name. An inconclusive `verify` counts as [`Exit::Failed`].
 #[must_use]
@@ -91,8 +93,8 @@ impl Console {
                 let from_file = arguments.config.as_deref().map(|path| config_file::with_file(path, args::process_arguments()));
                 from_file.unwrap_or(Ok(arguments)).map_or_else(|error| self.refuse_alone(error), |all| serve::run(self, all))
             }
-            Command::Read(arguments) => serve::reader::run(self, &arguments),
-            Command::Transfer(command) => transfer::run(self, command),
+            Command::Read(arguments) => reader::run(self, &arguments),
+            Command::Transfer(command) => snapshot_commands::run(self, command),
             Command::Functions(arguments) => self.rows(&listing::functions_text(arguments.format)),
             Command::Connectors(arguments) => match listing::connectors_text(arguments.name.as_deref(), arguments.list.format) {
                 Ok(text) => self.rows(&text),
@@ -120,7 +122,7 @@ impl Console {
                 self.rows(&String::from_utf8_lossy(&script))
             }
             Command::Man(arguments) => self.man(&arguments.folder),
-            Command::DropSlots(arguments) => slots::run(self, &arguments).err().unwrap_or(Exit::Success),
+            Command::DropSlots(arguments) => drop_slots::run(self, &arguments).err().unwrap_or(Exit::Success),
         };
         exit.into()
     }
@@ -143,7 +145,7 @@ impl Console {
 
         match self.plan(&arguments.check.job, false) {
             Ok((file, plan)) => {
-                let given = Given::to_plan(&arguments.check.job, &file);
+                let given = given::to_plan(&arguments.check.job, &file);
                 if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
@@ -170,7 +172,7 @@ impl Console {
 
     /// Always prints one line of JSON, even on errors: the caller is a program that can't read stderr.
     fn check_as_json(&self, arguments: &CheckCommand) -> Exit {
-        let reply = plan_check::check(arguments);
+        let reply = check::check(arguments);
         if let Some(path) = &arguments.check.termination_log {
             termination::write_plan_check(path, &reply);
         }
@@ -210,7 +212,7 @@ impl Console {
             Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?.cores
         };
 
-        let given = Given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
+        let given = given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
         if prints_trace {
             // Errors are reported below, along with those of the checks for several workers.
             let (_, trace) = planning::planner(&file, &given, file.replicas * cores).plan_traced(&file.sql);

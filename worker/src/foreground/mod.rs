@@ -11,13 +11,13 @@ use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::remote::location_of;
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint};
 use tiderace_engine::runtime::{JobProgress, NodeKind, RunOptions};
+use tiderace_node::job::connector_status::ConnectorReport;
+use tiderace_node::job::machine;
+use tiderace_node::job::planning::Given;
+use tiderace_node::job_file::JobFile;
 
 use crate::args::{LogFormat, RunArgs};
 use crate::exit::Exit;
-use crate::job::connectors::ConnectorReport;
-use crate::job::machine;
-use crate::job::planning::Given;
-use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
 use crate::output::progress::{self, Live, Meter, Observation, SinkObservation, SourceObservation};

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_node::volume::exceptions;
 use tiderace_storage::inspect::{
     CheckpointReport, InspectError, KvReport, PagesReport, Problem, SegmentsReport, SetAsideReport, inspect_checkpoint,
     inspect_checkpoints, inspect_kv, inspect_log, inspect_pages, inspect_wal, set_damaged_checkpoints_aside,
@@ -20,7 +21,6 @@ use crate::args::{InspectArgs, InspectKind, RepairKind};
 use crate::exit::Exit;
 use crate::output::console::Console;
 use crate::output::text_table::TextTable;
-use crate::serve::volume::exceptions;
 
 /// The findings as text and as JSON, and whether anything is damaged.
 struct Findings {

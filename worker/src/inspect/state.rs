@@ -10,15 +10,16 @@ use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::RunOptions;
 use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::restore::{Scratch, StoredCheckpoint, StoredNode};
+use tiderace_node::job::machine;
+use tiderace_node::job::planning::{self, Given};
+use tiderace_node::job_file::JobFile;
 
 use super::stored_rows::StoredRows;
 use crate::args::{self, JobArgs, RowsShown};
 use crate::diff::{open_stored, shape_json};
 use crate::exit::Exit;
-use crate::job::machine;
-use crate::job::planning::{self, Given};
+use crate::job::given;
 use crate::job::restore::previous_job;
-use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::progress::{bytes, counted, grouped, timestamp};
 use crate::output::text_table::{TextTable, shown};
@@ -95,7 +96,7 @@ pub(crate) fn run(console: &Console, arguments: &StateArgs) -> Exit {
         Ok(file) => file.unwrap_or_else(|| JobFile::of_sql("", "", 1)),
         Err(exit) => return exit,
     };
-    let given = match Given::to_plan(&job, &file) {
+    let given = match given::to_plan(&job, &file) {
         Ok(given) => given,
         Err(error) => return console.refuse_alone(error),
     };

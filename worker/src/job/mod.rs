@@ -1,14 +1,7 @@
-//! What all commands need to read and plan a job.
+//! Plans the job that a command line names.
 
-pub(crate) mod checkpoints;
+pub(crate) mod check;
 pub(crate) mod connectors;
-pub(crate) mod counters;
-pub(crate) mod ingest;
-pub mod machine;
-pub(crate) mod plan_check;
-pub(crate) mod planning;
-pub(crate) mod pod_memory;
+pub(crate) mod drop_slots;
+pub(crate) mod given;
 pub(crate) mod restore;
-pub(crate) mod secret_files;
-pub(crate) mod slots;
-pub(crate) mod state_diff;

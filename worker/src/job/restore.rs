@@ -8,11 +8,11 @@ use tiderace_engine::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, Verd
 use tiderace_engine::runtime::remote::WorkingDirectory;
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint, Target};
 use tiderace_engine::runtime::savepoint::Savepoint;
+use tiderace_node::job::planning::{self, Given};
+use tiderace_node::job_file::JobFile;
 use tiderace_runner::{Restore, StatePolicy};
 
-use super::planning::{self, Given};
 use crate::args::restore::RestoreArgs;
-use crate::job_file::JobFile;
 use crate::output::console::Console;
 
 /// A preparation that takes longer than this reports its steps.

@@ -14,10 +14,11 @@ use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{JobPlan, JobTable};
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::sql;
+use tiderace_node::job::planning::{self, Given};
+use tiderace_node::job_file::JobFile;
 
 use super::stand_in::StandIn;
-use crate::job::planning::{self, Given};
-use crate::job_file::JobFile;
+use crate::job::connectors;
 use crate::output::report::Located;
 
 /// The placeholder for variables that only a connector needs. It is valid as a path, a number or a name.
@@ -63,7 +64,12 @@ impl TestedJob {
             diagnostics: unusable.diagnostics,
         })?;
         let unneeded = Unneeded::in_sql(&file.sql, &variables);
-        let mut given = Given { variables, settings, secrets: Secrets::named(unneeded.secrets.iter().cloned()) };
+        let mut given = Given {
+            connectors: connectors::all(),
+            variables,
+            settings,
+            secrets: Secrets::named(unneeded.secrets.iter().cloned()),
+        };
         given.variables.extend(unneeded.variables.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
 
         let read = Arc::new(Mutex::new(BTreeMap::new()));

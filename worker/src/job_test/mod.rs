@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::plan::JobPlan;
+use tiderace_node::job_file::{SourceText, read_text};
 
 use self::binding::Bound;
 use self::case_run::{Ending, Ran};
@@ -44,7 +45,6 @@ use self::test_file::{Case, Count, Rows, TestFile};
 use self::update::Edit;
 use crate::args::{LogFormat, TestArgs};
 use crate::exit::Exit;
-use crate::job_file::{SourceText, read_text};
 use crate::output::console::Console;
 use crate::output::progress::counted;
 use crate::output::report::Located;

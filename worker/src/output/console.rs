@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal, Write};
 
 use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
+use tiderace_node::job_file::{JobFile, SourceText};
 
 use super::report::{self, Located, Style};
 use crate::args::{JobArgs, LogFormat};
 use crate::exit::Exit;
-use crate::job_file::{JobFile, SourceText};
 
 /// Where a command writes.
 #[derive(Debug)]

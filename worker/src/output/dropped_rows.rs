@@ -1,10 +1,10 @@
 //! Warns at the end of a job that dropped more rows than it kept, which is rarely intended.
 
 use serde_json::json;
-use tiderace_engine::connect::Rejected;
 use tiderace_engine::error::Code;
 use tiderace_engine::operators::LastRejected;
 use tiderace_engine::runtime::{JobProgress, NodeProgress};
+use tiderace_node::text::unit;
 
 use crate::args::LogFormat;
 use crate::output::progress::grouped;
@@ -43,11 +43,6 @@ impl NodeDrops {
         let line = one.position.map(|line| format!(", {} {line}", unit(&one.origin))).unwrap_or_default();
         Some(format!("{}{line}: {}", one.origin, one.message))
     }
-}
-
-/// The unit of the positions of bad records in `origin`.
-pub(crate) fn unit(origin: &str) -> &'static str {
-    if origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" }
 }
 
 impl LeftOut {

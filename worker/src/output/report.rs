@@ -7,11 +7,11 @@ use std::sync::{Arc, OnceLock};
 use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, ReportHandler, Severity, SourceCode};
 use serde::Serialize;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
+use tiderace_node::job_file::{JobFile, SourceText};
 
 use super::excerpt::Excerpt;
 use super::layout::{printable, truncate};
 use crate::args::LogFormat;
-use crate::job_file::{JobFile, SourceText};
 
 /// The most errors that are shown; the rest is counted.
 pub const ERRORS_SHOWN_MAX: usize = 50;

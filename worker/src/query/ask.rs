@@ -7,6 +7,8 @@ use std::time::Instant;
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::plan::batch::{BatchOptions, BatchSession, Reading, Reply};
+use tiderace_node::job::machine;
+use tiderace_node::job_file::SourceText;
 
 use super::grid::Screen;
 use super::interrupt::Interrupt;
@@ -15,8 +17,6 @@ use super::target::Target;
 use super::waiting::Waiting;
 use crate::args::AnswerFormat;
 use crate::exit::Exit;
-use crate::job::machine;
-use crate::job_file::SourceText;
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::output::report::Located;

@@ -21,6 +21,7 @@ use std::io::IsTerminal;
 
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::batch::BatchSession;
+use tiderace_node::job_file::SourceText;
 
 use self::ask::{Asked, Asker};
 use self::grid::Screen;
@@ -29,7 +30,6 @@ use self::stdin::Input;
 use self::target::Target;
 use crate::args::{AnswerFormat, QueryArgs, format_extension};
 use crate::exit::Exit;
-use crate::job_file::SourceText;
 use crate::output::console::Console;
 
 /// Runs the interactive shell.

@@ -8,6 +8,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::infer::quoted;
+use tiderace_node::job_file::SourceText;
 
 use super::ask::{Asked, Asker};
 use super::grid::Screen;
@@ -16,7 +17,6 @@ use super::target::Target;
 use super::words::{Words, is_command, is_stray_command, is_whole};
 use crate::args::{AnswerFormat, SchemaArgs};
 use crate::exit::Exit;
-use crate::job_file::SourceText;
 use crate::output::console::Console;
 
 /// The maximum number of history entries.

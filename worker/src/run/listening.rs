@@ -7,12 +7,12 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{Job, ViewFeed};
+use tiderace_node::serving::{self, Sampler, Server};
 
 use crate::args::LogFormat;
+use crate::listen::{ANNOUNCE_AFTER, FINISHED_NOTE, Listen};
 use crate::output::console::Console;
 use crate::output::events::Events;
-use crate::serving::local::{ANNOUNCE_AFTER, FINISHED_NOTE, Listen};
-use crate::serving::{self, Sampler, Server};
 
 /// The open ports of a job.
 pub(super) struct Listening<'a> {

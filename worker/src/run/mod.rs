@@ -11,6 +11,10 @@ use tiderace_engine::plan::{JobPlan, ViewQuery};
 use tiderace_engine::runtime::remote::WorkingDirectory;
 use tiderace_engine::runtime::restore::discard;
 use tiderace_engine::runtime::{CheckpointStats, RunOptions};
+use tiderace_node::job::machine;
+use tiderace_node::job::plan_check;
+use tiderace_node::job::planning::{self, Demand};
+use tiderace_node::job::slots::Slots;
 use tiderace_runner::{Restore, RunEnd, Runner, StopSignal, checkpoint_location, checkpoint_options};
 
 use self::listening::Listening;
@@ -19,18 +23,15 @@ use crate::args::{LogFormat, RunArgs};
 use crate::exit::Exit;
 use crate::foreground::restart::Restarts;
 use crate::foreground::{Totals, job_options, resume_note, show_results, show_summary, slot_note, summary};
-use crate::job::machine;
-use crate::job::plan_check;
-use crate::job::planning::{self, Demand, Given};
+use crate::job::given;
 use crate::job::restore::Starting;
-use crate::job::slots::Slots;
+use crate::listen::Listen;
 use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
 use crate::output::events::Events;
 use crate::output::layout::printable;
 use crate::output::report::Located;
 use crate::output::summary::Ending;
-use crate::serving::local::Listen;
 use crate::workers;
 
 /// Runs the job of `arguments` to its end.
@@ -60,7 +61,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         console.info(note);
     }
 
-    let given = match Given::by(&arguments.job, &file) {
+    let given = match given::to_run(&arguments.job, &file) {
         Ok(given) => given,
         Err(error) => return console.refuse_alone(error),
     };

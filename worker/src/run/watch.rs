@@ -7,13 +7,13 @@ use tiderace_engine::error::Result;
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::ViewFeed;
 use tiderace_engine::runtime::restore::StoredCheckpoint;
+use tiderace_node::job::connector_status::{self, Waits};
 use tiderace_runner::{Restore, Run, RunEnd, Stop, StopSignal};
 
 use super::listening::Listening;
 use super::startup::Startup;
 use crate::foreground::restart::Restarts;
 use crate::foreground::{STOP_REQUESTED, Screen, Totals};
-use crate::job::connectors::{self, Waits};
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::output::progress::Silences;
@@ -180,7 +180,7 @@ impl tiderace_runner::Events for Watch<'_, '_> {
             Vec::new()
         };
 
-        for text in silent.iter().chain(&connectors::at_end(&run.job.connectors())) {
+        for text in silent.iter().chain(&connector_status::at_end(&run.job.connectors())) {
             self.terminal.console.info(text);
         }
     }

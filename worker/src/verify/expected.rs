@@ -12,13 +12,13 @@ use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, P
 use tiderace_engine::runtime::graph::{Graph, Input, Role, Route, SourceSpec};
 use tiderace_engine::runtime::restore::Scratch;
 use tiderace_engine::runtime::{Job, JobProgress, RunOptions};
+use tiderace_node::job::connector_status::Waits;
 
 use super::digest::{Collector, Digester};
 use super::job::{Planned, VerifiedJob};
 use super::session::{Session, Stall, temporary_failed};
 use super::sources;
 use super::tables::{Table, listed_nodes, sink_nodes, upstream};
-use crate::job::connectors::Waits;
 use crate::output::progress::counted;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,13 +14,13 @@ use tiderace_engine::runtime::remote::is_remote;
 use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_engine::runtime::savepoint::{SavepointDestination, SavepointSource};
 use tiderace_engine::sync::lock;
+use tiderace_node::job::planning;
 use tiderace_runner::checkpoint_location;
 
 use super::report::TableReport;
 use super::session::{Session, temporary_failed};
 use super::tables::{self, Table};
 use crate::diff::open_stored;
-use crate::job::planning;
 use crate::output::console::Console;
 
 /// At-least-once sinks write this often, whatever the interval of checkpoints.

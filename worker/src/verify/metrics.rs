@@ -10,11 +10,11 @@ use axum::routing::get;
 use prometheus::{Counter, Gauge, GaugeVec, Opts, Registry, TextEncoder};
 use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::sync::lock;
+use tiderace_node::http::listener::{self, Limits};
 use tokio::sync::watch;
 
 use super::compare::Kind;
 use super::report::{Status, TableReport};
-use crate::serve::http::listener::{self, Limits};
 
 pub(super) struct Metrics {
     registry: Registry,

@@ -5,11 +5,12 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_node::job::machine;
+use tiderace_node::job::planning::{Demand, Given};
+use tiderace_node::job_file::JobFile;
 
 use super::VerifyArgs;
-use crate::job::machine;
-use crate::job::planning::{Demand, Given};
-use crate::job_file::JobFile;
+use crate::job::given;
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::output::progress::{bytes, duration};
@@ -37,7 +38,7 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub fn start(console: &'a Console, file: &'a JobFile, arguments: &'a VerifyArgs) -> Result<Self> {
-        let given = Given::by(&arguments.job, file)?;
+        let given = given::to_run(&arguments.job, file)?;
         let available = || machine::memory_available_bytes().map_or(u64::MAX, |bytes| bytes / 2).min(MEMORY_BYTES_DEFAULT);
         let memory_bytes = arguments.memory.as_ref().map_or_else(available, tiderace_crds::MemorySize::bytes);
         let cores = Demand::decide(file, arguments.job.cores, machine::cores_available())?.cores;

@@ -15,6 +15,13 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Edition, JobPlan, PlanVersion};
 use tiderace_engine::runtime::{Job, Outcome, StopReason, ViewFeed, find_checkpoint};
+use tiderace_node::job::connector_status::{self, Waits};
+use tiderace_node::job::ingest;
+use tiderace_node::job::planning::{self, Given};
+use tiderace_node::job::slots::Slots;
+use tiderace_node::job::{plan_check, secret_files};
+use tiderace_node::job_file::JobFile;
+use tiderace_node::serving::{self, Sampler, Server};
 use tiderace_runner::copies::Copies;
 use tiderace_runner::group::{
     self, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Failover, Group, Member, OutputFolders,
@@ -26,15 +33,9 @@ use super::directory::WorkerDirectory;
 use super::messages::{self, Assignment, Counts, End, Order, Report};
 use super::{copies, results};
 use crate::exit::Exit;
-use crate::job::connectors::{self, Waits};
-use crate::job::ingest;
-use crate::job::planning::{self, Given};
-use crate::job::slots::Slots;
-use crate::job::{plan_check, secret_files};
-use crate::job_file::JobFile;
+use crate::job::connectors;
 use crate::output::events::Events;
 use crate::output::progress::Silences;
-use crate::serving::{self, Sampler, Server};
 use crate::{foreground, signals};
 
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
@@ -158,7 +159,8 @@ impl Child {
         let own = WorkerDirectory::of(&job.directory, job.ordinal);
         let file = JobFile::of_sql(&job.name, &job.sql, job.max_parallelism);
         let secrets = job.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default().of_job(&job.sql);
-        let given = Given { variables: job.variables.clone(), settings: job.settings.clone(), secrets };
+        let given =
+            Given { connectors: connectors::all(), variables: job.variables.clone(), settings: job.settings.clone(), secrets };
         let events = Events::collect(given.secrets.clone());
         self.listen()?;
 
@@ -182,7 +184,7 @@ impl Child {
         // With copies, the folder may be outdated or empty until this worker has its lease.
         let found = (job.copies == 1).then(|| find_checkpoint(&checkpoints, all_cores, job.max_parallelism)).transpose()?;
         let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
-        crate::job::machine::fit_pages_to(&plan.graph);
+        tiderace_node::job::machine::fit_pages_to(&plan.graph);
 
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
         options.memory_bytes = job.memory_bytes;
@@ -234,7 +236,7 @@ impl Child {
                     self.is_ordered_to_stop().then(|| std::mem::take(&mut reporter.run.silences).at_end()).into_iter().flatten(),
                 );
                 notes.extend(
-                    connectors::at_end(&run.job.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)),
+                    connector_status::at_end(&run.job.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)),
                 );
                 notes.extend(Slots::of(&run.plan.graph).taken().iter().map(|(_, slot)| foreground::slot_note(slot, &given)));
                 has_views = job.exports_views && end >= End::Stopped && results::export_views(&run.plan, &own)?;

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::remote::is_remote;
+use tiderace_node::job_file::JobFile;
 use tiderace_runner::copies::{Layout, Place, Settings, recover_all};
 
 use super::directory::{self, Directory, DirectoryRecord, WorkerDirectory};
 use crate::args::RunArgs;
-use crate::job_file::JobFile;
 
 /// How many copies the flag or the manifest asks for.
 pub(super) fn wanted(file: &JobFile, arguments: &RunArgs, workers: usize, location: &Path) -> Result<usize> {

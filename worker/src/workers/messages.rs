@@ -12,11 +12,11 @@ use tiderace_console::Sample;
 use tiderace_engine::error::{Code, Diagnostic, Span};
 use tiderace_engine::operators::{LastRejected, Watermark};
 use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
+use tiderace_node::job_file::JOB_BYTES_MAX;
 use tiderace_runner::group::Pem;
 
-use crate::job_file::JOB_BYTES_MAX;
+use crate::listen::Listen;
 use crate::output::progress::silence_text;
-use crate::serving::local::Listen;
 
 /// Fits the largest job, with every character escaped.
 const MESSAGE_BYTES_MAX: u64 = 8 * JOB_BYTES_MAX;
@@ -204,7 +204,7 @@ impl Counts {
             sent_rows: network.sent_rows,
             sent_bytes: network.sent_bytes,
             is_open: job.is_open(),
-            memory_peak_bytes: crate::job::machine::memory_peak_bytes(),
+            memory_peak_bytes: tiderace_node::job::machine::memory_peak_bytes(),
             ..Self::default()
         }
     }

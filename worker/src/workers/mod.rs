@@ -27,11 +27,13 @@ use tiderace_engine::plan::{Edition, JobPlan, PlanVersion, ViewQuery};
 use tiderace_engine::runtime::RunOptions;
 use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote, location_of};
 use tiderace_engine::runtime::restore::{self, Prepared, StoredCheckpoint};
+use tiderace_node::job::planning::{self, Demand, Given};
+use tiderace_node::job::{machine, plan_check};
+use tiderace_node::job_file::JobFile;
 use tiderace_runner::group::Pem;
 use tiderace_runner::{Restore, checkpoint_location};
 
 pub(crate) use self::directory::check_one_process;
-
 use self::directory::{Directory, DirectoryRecord, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
@@ -39,17 +41,15 @@ use crate::args::{LogFormat, RunArgs};
 use crate::exit::Exit;
 use crate::foreground::restart::Restarts;
 use crate::foreground::{self, Screen, Totals};
-use crate::job::planning::{self, Demand, Given};
+use crate::job::given;
 use crate::job::restore::Starting;
-use crate::job::{machine, plan_check};
-use crate::job_file::JobFile;
+use crate::listen::{FINISHED_NOTE, Listen};
 use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
 use crate::output::layout::printable;
 use crate::output::progress::{bytes, counted, grouped};
 use crate::output::report::Located;
 use crate::output::summary::{Ending, Summary};
-use crate::serving::local::{FINISHED_NOTE, Listen};
 use crate::top::{self, Sample, Socket};
 
 /// How often the progress is updated.
@@ -103,7 +103,7 @@ fn note_checkpoint(directory: &mut Directory, checkpoint: u64, resumed: u64) -> 
 
 impl<'a> Launch<'a> {
     fn check(console: &'a Console, file: &'a JobFile, arguments: &RunArgs, workers: usize) -> Result<Self, Diagnostics> {
-        let given = Given::by(&arguments.job, file)?;
+        let given = given::to_run(&arguments.job, file)?;
         let needs_one = |what: &str| {
             Diagnostic::new(Code::NeedsOneWorker, format!("{what} cannot be used with --workers"))
                 .hint("run the job without --workers")

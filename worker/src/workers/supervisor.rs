@@ -14,12 +14,12 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::Epoch;
 use tiderace_engine::runtime::graph::{Graph, NodeSpec, Role};
 use tiderace_engine::runtime::{CoreProgress, JobProgress, NodeKind, NodeProgress};
+use tiderace_node::job::connector_status::ConnectorReport;
+use tiderace_node::job::counters;
 
 use super::messages::{Assignment, Counts, End, Order, Report};
 use super::process::{Event, Process};
-use crate::job::connectors::ConnectorReport;
-use crate::job::counters;
-use crate::serving::local::{ANNOUNCE_AFTER, Listen};
+use crate::listen::{ANNOUNCE_AFTER, Listen};
 
 /// How often workers are restarted without a new checkpoint in between, and in all.
 const RESTARTS_WITHOUT_CHECKPOINT_MAX: u32 = 10;

@@ -37,9 +37,9 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("sudo apt install ~/.cache/tiderace/target/packages", "Makefile", "packages/try \"$(CARGO_TARGET_DIR)/debug\""),
     ("tiderace run /usr/share/doc/tiderace/examples", "Makefile", "packages/try \"$(CARGO_TARGET_DIR)/debug\""),
     ("install -D -m 0644 deploy/seccomp", "e2e/src/scenarios/neighbours.rs", "deploy/seccomp"),
-    ("curl --cacert ca.crt --cert tls.crt --key tls.key -H 'tiderace-deploy-epoch", "worker/src/serve/tests.rs", "TR-7014"),
-    ("curl --cacert ca.crt --cert tls.crt --key tls.key -H 'tiderace-operator-token", "worker/src/serve/tests.rs", "TR-7016"),
-    ("curl --cacert ca.crt --cert tls.crt --key tls.key -d", "worker/src/serve/tests.rs", "TR-7015"),
+    ("curl --cacert ca.crt --cert tls.crt --key tls.key -H 'tiderace-deploy-epoch", "node/src/api/tests.rs", "TR-7014"),
+    ("curl --cacert ca.crt --cert tls.crt --key tls.key -H 'tiderace-operator-token", "node/src/api/tests.rs", "TR-7016"),
+    ("curl --cacert ca.crt --cert tls.crt --key tls.key -d", "node/src/api/tests.rs", "TR-7015"),
 ];
 
 /// Programs that examples may run here, in a folder of their own. For others add a line to [`ELSEWHERE`].

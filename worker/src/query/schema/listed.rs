@@ -6,10 +6,11 @@ use tiderace_engine::connect::table_options::unknown_options;
 use tiderace_engine::connect::{ListedTable, Options, Secrets};
 use tiderace_engine::error::Result;
 use tiderace_engine::infer::{self, FoundTable};
+use tiderace_node::job::secret_files;
 
 use super::url::{REGISTRY, System, Url, Values, invalid};
 use crate::args::SchemaCommand;
-use crate::job::{connectors, secret_files};
+use crate::job::connectors;
 use crate::output::console::Console;
 
 const BROKERS: &str = "properties.bootstrap.servers";

@@ -5,12 +5,14 @@ mod url;
 
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::infer::{self, FoundTable, Given};
+use tiderace_node::job::planning;
 
 use self::url::{Url, invalid};
 use super::stdin::Input;
 use crate::args::{JobArgs, SchemaArgs, SchemaCommand};
 use crate::exit::Exit;
-use crate::job::{connectors, planning};
+use crate::job::connectors;
+use crate::job::given;
 use crate::output::console::Console;
 use crate::output::report::Located;
 
@@ -36,7 +38,7 @@ pub(crate) fn run(console: &Console, arguments: &SchemaCommand) -> Exit {
 
 fn in_catalog(console: &Console, job: &JobArgs, name: &str) -> Result<Vec<(String, FoundTable)>, Exit> {
     let file = console.read(job)?;
-    let given = planning::Given::by(job, &file).map_err(|error| console.refuse_alone(error))?;
+    let given = given::to_run(job, &file).map_err(|error| console.refuse_alone(error))?;
     let found = planning::planner(&file, &given, 1).describe_tables(&file.sql, name);
     found.map_err(|errors| console.refuse(&Located::in_sql(&errors, &file), &errors))
 }

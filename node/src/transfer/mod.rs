@@ -1,0 +1,204 @@
+//! Moves checkpoint files between the pods of a job, and into and out of snapshots.
+//!
+//! ```text
+//! a start      worker 0: gather ─▶ decide and prepare ─▶ store the decision      the others: fetch it, install their `.start`
+//! a rescale    each worker prefetches its new vnodes from the pods that have them, and their last changes after the decision
+//! a rewrite    after the decision, each worker converts its own state, and fetches what the others have made for it
+//! a snapshot   every worker pins its part ─▶ worker 0 uploads the parts, or passes them on to `snapshot-copy`
+//! ```
+//! Files are only ever pulled, in chunks, over the admin port. `docs/design/restore.md` says why each step survives a crash.
+
+mod absent;
+mod client;
+mod copies;
+mod end;
+mod files;
+mod gather;
+mod hosted_pins;
+mod imports;
+mod peers;
+mod pins;
+mod prefetch;
+mod rewrite;
+mod routes;
+mod samples;
+mod savepoints;
+pub mod snapshot_copy;
+mod snapshots;
+mod start;
+mod wait;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use tiderace_engine::sync::lock;
+use tiderace_runner::copies::Copies;
+
+pub(crate) use self::absent::{fault_of_size, hosts_of, problem_with};
+pub(crate) use self::client::{Client, Server};
+pub use self::files::{failed, if_found};
+pub(crate) use self::files::{read_json, write_json};
+pub(crate) use self::gather::Lead;
+pub(crate) use self::peers::Hosts;
+pub(crate) use self::rewrite::Rewriter;
+pub(crate) use self::routes::{for_workers, routes};
+pub(crate) use self::start::Decision;
+pub(crate) use self::wait::Fault;
+
+use self::peers::Peers;
+use self::pins::Pins;
+use self::prefetch::Prefetch;
+use self::snapshots::Snapshots;
+use self::start::Announcement;
+use crate::config::Config;
+use crate::host::Host;
+
+/// Holds what a start needs until the job's first checkpoint; in the working directory.
+const SCRATCH_FOLDER: &str = ".transfer";
+const PINS_FOLDER: &str = ".pins";
+
+/// Where a worker's job keeps its checkpoints.
+#[derive(Clone, Debug)]
+pub(crate) enum Checkpoints {
+    /// It takes none.
+    None,
+    Volume(PathBuf),
+    /// `volume` is mirrored to the bucket.
+    Bucket {
+        url: PathBuf,
+        volume: PathBuf,
+    },
+}
+
+/// One worker's part in transfers.
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    host: Arc<Host>,
+    ordinal: usize,
+    /// Without donors.
+    workers: usize,
+    peers: Peers,
+    tls_directory: PathBuf,
+    scratch: PathBuf,
+    pins: Pins,
+    /// Held while worker 0 takes pins back from its host.
+    taking_pins: Mutex<()>,
+    snapshots: Snapshots,
+    /// The directory whose folders are offered to the other workers.
+    base: Mutex<Option<PathBuf>>,
+    /// That directory was downloaded from a bucket.
+    is_download: AtomicBool,
+    checkpoints: Mutex<Option<Checkpoints>>,
+    announcement: Mutex<Option<Announcement>>,
+    copies: OnceLock<Arc<Copies>>,
+    /// The workers that the start doesn't wait for.
+    absent: OnceLock<Hosts>,
+    /// The parts of those whose work this pod does.
+    hosted: Mutex<BTreeMap<usize, Arc<Transfer>>>,
+    /// The worker whose pod does this one's work, if it is absent.
+    hosted_by: Option<usize>,
+    /// What each worker in the pod waits for.
+    waits: Arc<Mutex<BTreeMap<usize, String>>>,
+    /// In a bucket: the preparation of worker 0 that this worker has installed.
+    installed: Mutex<Option<String>>,
+    /// The volume has this start's `.start`.
+    is_installed: AtomicBool,
+    rewriter: OnceLock<Rewriter>,
+    prefetch: Prefetch,
+}
+
+impl Transfer {
+    /// `previous_workers` is 0 without a start order. Touches no file.
+    pub fn new(config: &Config, host: Arc<Host>, ordinal: usize, previous_workers: usize) -> Arc<Self> {
+        let workers = usize::from(config.workers);
+        let peers = Peers::new(config, &host, ordinal, workers.max(previous_workers));
+        Arc::new(Self::of_worker(host, ordinal, workers, peers, &config.tls_directory, &config.work_directory))
+    }
+
+    fn of_worker(host: Arc<Host>, ordinal: usize, workers: usize, peers: Peers, tls_directory: &Path, work: &Path) -> Self {
+        Self {
+            peers,
+            host,
+            ordinal,
+            workers,
+            tls_directory: tls_directory.to_owned(),
+            scratch: work.join(SCRATCH_FOLDER),
+            pins: Pins::new(work.join(PINS_FOLDER)),
+            taking_pins: Mutex::default(),
+            snapshots: Snapshots::default(),
+            base: Mutex::default(),
+            is_download: AtomicBool::new(false),
+            checkpoints: Mutex::default(),
+            announcement: Mutex::default(),
+            copies: OnceLock::new(),
+            absent: OnceLock::new(),
+            hosted: Mutex::default(),
+            hosted_by: None,
+            waits: Arc::default(),
+            installed: Mutex::default(),
+            is_installed: AtomicBool::new(false),
+            rewriter: OnceLock::new(),
+            prefetch: Prefetch::default(),
+        }
+    }
+
+    /// The number of workers, with the donors.
+    pub fn pods(&self) -> usize {
+        self.peers.count()
+    }
+
+    /// Lets the other workers read the checkpoint folders in `base`. The caller holds the lock of the working directory.
+    pub fn donate(&self, base: &Path) {
+        *lock(&self.base) = Some(base.to_owned());
+    }
+
+    /// Lets the other workers read this one's `volume` in its download of a bucket.
+    pub fn donate_download(&self, volume: &Path) {
+        self.is_download.store(true, Ordering::Relaxed);
+        if let Some(base) = volume.parent() {
+            self.donate(base);
+        }
+    }
+
+    /// Follows workers that have moved; `hosts` is by ordinal.
+    pub fn set_hosts(&self, hosts: &[String]) {
+        self.peers.set_hosts(hosts);
+    }
+
+    /// Snapshots wait until this is called.
+    pub fn set_checkpoints(&self, checkpoints: Checkpoints) {
+        *lock(&self.checkpoints) = Some(checkpoints);
+        self.remove_prefetched();
+        // An earlier process may have ended before it could remove them.
+        if lock(&self.announcement).is_none() {
+            start::tidy(&self.scratch);
+        }
+    }
+
+    fn base(&self) -> Result<PathBuf, Fault> {
+        lock(&self.base).clone().ok_or_else(|| self.is_starting())
+    }
+
+    /// An offered checkpoint folder.
+    fn offered(&self, folder: &str) -> Result<PathBuf, Fault> {
+        Ok(files::below(&self.base()?, folder)?)
+    }
+
+    fn checkpoints(&self) -> Result<Checkpoints, Fault> {
+        lock(&self.checkpoints).clone().ok_or_else(|| self.is_starting())
+    }
+
+    /// The folder that the job runs in.
+    fn volume(&self) -> Result<PathBuf, Fault> {
+        match self.checkpoints()? {
+            Checkpoints::Volume(volume) | Checkpoints::Bucket { volume, .. } => Ok(volume),
+            Checkpoints::None => Err(snapshots::no_checkpoints().into()),
+        }
+    }
+
+    fn is_starting(&self) -> Fault {
+        Fault::Wait(format!("worker {} is starting", self.ordinal))
+    }
+}
