@@ -19,6 +19,14 @@ pub enum Defect {
     TrustsEveryClock,
     /// A worker joins with the pieces of all workers in one log entry.
     JoinsWithAllPieces,
+    /// A worker takes a copy of another one, however little room its volume has.
+    CopiesWithoutRoom,
+    /// A worker that a rescale adds needs the volume of its first claim, although that has no state.
+    NeedsVolumeWithoutState,
+    /// A host acts on its stored roster before it has asked the others.
+    TrustsStoredRoster,
+    /// A worker with a damaged Raft log fails at every start.
+    KeepsDamagedRaftLog,
 }
 
 impl Defect {
@@ -27,7 +35,8 @@ impl Defect {
         ENABLED.fetch_or(1 << self as u8, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_on(self) -> bool {
+    /// Always false outside the simulator.
+    pub fn is_on(self) -> bool {
         cfg!(debug_assertions) && ENABLED.load(Ordering::Relaxed) & (1 << self as u8) != 0
     }
 }
