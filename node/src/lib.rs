@@ -16,7 +16,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `config`, `secrets`, `stop`, `text` | what a node is given, and the wording of numbers |
+//! | `clock`, `config`, `secrets`, `stop`, `text` | the time, what a node is given, and the wording of numbers |
 //! | `job_file` | reads a manifest or a file of SQL |
 //! | `job` | plans a job and checks it |
 //! | `http` | listeners, TLS and the form of answers |
@@ -37,6 +37,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+mod clock;
 pub mod config;
 mod epoch;
 mod host;

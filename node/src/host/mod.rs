@@ -13,7 +13,7 @@ mod threads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tiderace_crds::admin::v1::{PrefetchStatus, RescaleRequest, StartSource, StartedFrom, StatusReply};
 use tiderace_crds::admin::{DropSlotsReply, Problem, StopMode, WorkerState};
@@ -34,6 +34,7 @@ use self::retry::Retry;
 pub(crate) use self::status::watermark_us;
 use self::tally::{Load, Tally};
 use self::threads::Threads;
+pub(crate) use crate::clock::now_ms;
 use crate::job::connector_status::gist;
 use crate::job::slots::Slots;
 use crate::secrets::Hidden;
@@ -180,12 +181,6 @@ struct Facts {
     is_donor: bool,
     /// Whether another worker has said that the job has finished.
     is_finished_without_run: bool,
-}
-
-/// Unix milliseconds.
-pub(crate) fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Whether a job in this state has stopped, finished or failed.

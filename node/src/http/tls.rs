@@ -75,7 +75,7 @@ impl Certificates {
             folder: folder.to_owned(),
             files: RwLock::new(files),
             config: RustlsConfig::from_config(config),
-            counts: RwLock::new(CertificateCounts { loaded_ms: crate::host::now_ms(), failures: 0 }),
+            counts: RwLock::new(CertificateCounts { loaded_ms: crate::clock::now_ms(), failures: 0 }),
             peers: OnceLock::new(),
         }))
     }
@@ -111,7 +111,7 @@ impl Certificates {
 
         self.config.reload_from_config(config);
         *self.files.write().unwrap_or_else(PoisonError::into_inner) = files;
-        self.counts.write().unwrap_or_else(PoisonError::into_inner).loaded_ms = crate::host::now_ms();
+        self.counts.write().unwrap_or_else(PoisonError::into_inner).loaded_ms = crate::clock::now_ms();
         Ok(true)
     }
 
