@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::c_int;
-use std::path::Path;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use super::durability::{self, Snapshot};
@@ -12,6 +14,9 @@ use super::{libc_calls, process};
 use crate::trace;
 
 pub use super::durability::lose_power;
+
+/// Has what pods mount and their termination logs, which are on no disk.
+pub const MOUNTS_FOLDER: &str = "mounts";
 
 /// By host.
 static DISKS: Mutex<BTreeMap<usize, Disk>> = Mutex::new(BTreeMap::new());
@@ -28,6 +33,51 @@ pub struct Disk {
     /// No space is left before this time.
     pub full_until_us: u64,
     pub fails_next_sync: bool,
+    /// Set where the use of space matters, as measuring it takes time.
+    pub volume: Option<Volume>,
+}
+
+/// A folder of a limited size.
+#[derive(Clone)]
+pub struct Volume {
+    pub folder: PathBuf,
+    pub capacity_bytes: u64,
+    /// The most that it has held at a sync.
+    pub peak_bytes: u64,
+}
+
+/// The size of a disk that has no [`Volume`], and of one at first.
+pub const LARGE_BYTES: u64 = 1 << 40;
+
+/// The capacity of the running thread's disk, and how much of that is free.
+pub(super) fn space() -> (u64, u64) {
+    let Some(volume) = of_host(process::host(), |disk| disk.volume.clone()) else { return (LARGE_BYTES, LARGE_BYTES) };
+    (volume.capacity_bytes, volume.capacity_bytes.saturating_sub(used_bytes(&volume.folder)))
+}
+
+/// A file with several names counts once.
+fn used_bytes(folder: &Path) -> u64 {
+    let mut files = BTreeMap::new();
+    let mut folders = vec![folder.to_owned()];
+    scheduler::unsimulated(|| {
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let metadata = entry.metadata().unwrap();
+                if metadata.is_dir() {
+                    folders.push(entry.path());
+                } else {
+                    files.insert(metadata.ino(), metadata.blocks() * 512);
+                }
+            }
+        }
+    });
+    files.values().sum()
+}
+
+/// Whether a write to `path` would exceed the volume. One that replaces bytes counts as if it added them.
+fn lacks_room(path: &str, len: usize) -> bool {
+    let is_limited = |volume: &Volume| volume.capacity_bytes < LARGE_BYTES && Path::new(path).starts_with(&volume.folder);
+    of_host(process::host(), |disk| disk.volume.as_ref().is_some_and(is_limited)) && space().1 < len as u64
 }
 
 pub fn of_host<T>(host: usize, access: impl FnOnce(&mut Disk) -> T) -> T {
@@ -72,14 +122,24 @@ pub(super) fn change(what: &str, path: &str) {
 
 /// Called before a file or folder is created, unless it exists.
 pub(super) fn create(path: &str) -> Result<(), c_int> {
+    if path.starts_with(MOUNTS_FOLDER) {
+        return Ok(());
+    }
+
     change("create", path);
     if is_full() && !Path::new(path).exists() { fail(libc::ENOSPC, "full disks") } else { Ok(()) }
 }
 
 /// Called before a write; returns how many of the bytes are written.
 pub(super) fn write(file: c_int, len: usize) -> Result<usize, c_int> {
-    let Some(path) = path_of(file) else { return Ok(len) };
+    let Some(path) = path_of(file).filter(|path| !path.starts_with(MOUNTS_FOLDER)) else { return Ok(len) };
     trace::effect(format_args!("write {len} bytes to {path}"));
+    if lacks_room(&path, len) {
+        // This is no injected fault, so it excuses no failure.
+        trace::note(format_args!("no room for {len} bytes in {path}"));
+        return Err(libc::ENOSPC);
+    }
+
     match is_full() {
         true if len < 2 || scheduler::random(|random| random.one_in(2)) => fail(libc::ENOSPC, "full disks"),
         true => Ok(len / 2),
@@ -94,6 +154,12 @@ pub(super) fn sync(file: c_int) -> Result<(), c_int> {
 
     let snapshot = Snapshot::of(file);
     let host = process::host();
+    of_host(host, |disk| {
+        if let Some(volume) = &mut disk.volume {
+            volume.peak_bytes = volume.peak_bytes.max(used_bytes(&volume.folder));
+        }
+    });
+
     let (most_us, stalled_until_us) = of_host(host, |disk| (disk.sync_us_max, disk.stalled_until_us));
     let done_us = scheduler::now_us() + scheduler::random(|random| random.within(most_us / 2..=most_us));
     scheduler::wait(None, done_us.max(stalled_until_us));

@@ -12,14 +12,15 @@ static PROCESSES: Mutex<Vec<Process>> = Mutex::new(Vec::new());
 struct Process {
     host: usize,
     clock_skew_us: i64,
-    has_seen_fault: bool,
+    /// When a call was last made to fail, µs.
+    fault_us: Option<u64>,
 }
 
 /// Starts a process on a host, with a wall clock that is ahead by `clock_skew_us`.
 pub fn spawn(host: usize, clock_skew_us: i64, main: impl FnOnce() + Send + 'static) -> ProcessId {
     let id = {
         let mut all = PROCESSES.lock().unwrap();
-        all.push(Process { host, clock_skew_us, has_seen_fault: false });
+        all.push(Process { host, clock_skew_us, fault_us: None });
         all.len()
     };
     scheduler::spawn_in(id, main);
@@ -48,9 +49,14 @@ pub(super) fn clock_skew_us() -> i64 {
 
 /// A call of the running thread is made to fail, so its process may end with an error.
 pub fn note_fault() {
-    with(scheduler::process(), |process| process.has_seen_fault = true);
+    with(scheduler::process(), |process| process.fault_us = Some(scheduler::now_us()));
 }
 
 pub fn has_seen_fault(id: ProcessId) -> bool {
-    with(id, |process| process.has_seen_fault).unwrap_or(false)
+    with(id, |process| process.fault_us.is_some()).unwrap_or(false)
+}
+
+/// When a call of any process was last made to fail, µs.
+pub fn last_fault_us() -> Option<u64> {
+    PROCESSES.lock().unwrap().iter().filter_map(|process| process.fault_us).max()
 }

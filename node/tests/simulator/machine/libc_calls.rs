@@ -5,6 +5,7 @@
 #![allow(unsafe_code, reason = "it implements C functions")]
 
 use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
@@ -21,6 +22,9 @@ use super::{disk, process};
 const BOOTED_US: u64 = 1_000_000_000;
 /// The wall clock at the start, µs since 1970.
 const WALL_US: u64 = 1_800_000_000_000_000;
+
+/// Those of each host.
+const CPUS: usize = 3;
 
 /// Each thread's stack has a range of this size, from [`STACKS_ADDRESS`] on, where nothing else is mapped.
 const STACK_RANGE_BYTES: usize = 1 << 30;
@@ -77,6 +81,14 @@ replace! {
         0
     }
 
+    fn sched_getaffinity(thread: pid_t, bytes: size_t, cpus: *mut libc::cpu_set_t) -> c_int {
+        cpus.cast::<u8>().write_bytes(0, bytes);
+        for cpu in 0..CPUS {
+            libc::CPU_SET(cpu, &mut *cpus);
+        }
+        0
+    }
+
     fn sched_yield() -> c_int {
         scheduler::pause();
         0
@@ -124,8 +136,8 @@ replace! {
             return failed(libc::EINVAL);
         }
         let name = text(path);
-        // The memory pressure of the real machine must not matter.
-        if name == "/proc/self/cgroup" {
+        // The memory of the real machine must not matter.
+        if ["/proc/self/cgroup", "/proc/self/status", "/proc/meminfo"].contains(&name.as_str()) {
             return failed(libc::ENOENT);
         }
         match if flags & libc::O_CREAT == 0 { Ok(()) } else { disk::create(&name) } {
@@ -170,6 +182,15 @@ replace! {
 
     fn fdatasync(file: c_int) -> c_int {
         fsync(file)
+    }
+
+    fn statvfs(path: *const c_char, result: *mut libc::statvfs) -> c_int {
+        let (capacity_bytes, free_bytes) = disk::space();
+        *result = std::mem::zeroed();
+        (*result).f_frsize = 1;
+        (*result).f_blocks = capacity_bytes;
+        (*result).f_bavail = free_bytes;
+        0
     }
 
     fn close(file: c_int) -> c_int {
@@ -231,7 +252,7 @@ replace! {
 
     fn bind(file: c_int, address: *const sockaddr_in, len: socklen_t) -> c_int {
         if let Some(socket) = object_of(file) {
-            network().bind(socket, u16::from_be((*address).sin_port));
+            network().bind(socket, address_of(*address));
         }
         0
     }
@@ -242,7 +263,7 @@ replace! {
 
     fn connect(file: c_int, address: *const sockaddr_in, len: socklen_t) -> c_int {
         if let Some(socket) = object_of(file) {
-            network().connect(socket, u16::from_be((*address).sin_port));
+            network().connect(socket, address_of(*address));
         }
         failed(libc::EINPROGRESS)
     }
@@ -254,8 +275,9 @@ replace! {
     }
 
     fn getsockname(file: c_int, address: *mut sockaddr_in, len: *mut socklen_t) -> c_int {
-        let sin_port = object_of(file).map_or(0, |socket| network().port(socket)).to_be();
-        let sin_addr = libc::in_addr { s_addr: libc::INADDR_LOOPBACK.to_be() };
+        let own = object_of(file).and_then(|socket| network().address(socket)).unwrap_or(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
+        let sin_port = own.port().to_be();
+        let sin_addr = libc::in_addr { s_addr: own.ip().to_bits().to_be() };
         *address = sockaddr_in { sin_family: libc::AF_INET as _, sin_port, sin_addr, sin_zero: [0; 8] };
         *len = size_of::<sockaddr_in>() as socklen_t;
         0
@@ -290,6 +312,10 @@ replace! {
         }
         0
     }
+}
+
+fn address_of(address: sockaddr_in) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::from_bits(u32::from_be(address.sin_addr.s_addr)), u16::from_be(address.sin_port))
 }
 
 fn look_up(cached: &AtomicPtr<c_void>, name: &str) -> *mut c_void {

@@ -1,91 +1,42 @@
-//! The programs of a simulated job: hosts of the runner, like `tiderace run` and `tiderace serve`.
+//! The programs of a simulated job: hosts of the runner, like `tiderace run` and its workers.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_cluster::{Config, Peers};
-use tiderace_connect::connect::{Connector, Connectors};
 use tiderace_planner::plan::{JobPlan, Planner, Verdict};
 use tiderace_runner::copies::{self, Copies, Place, recover_all};
 use tiderace_runner::group::{self, Failover, Group, Member, OutputFolders, Pem};
 use tiderace_runner::{
     Events, Restore, Run, RunEnd, Runner, StatePolicy, Stop, StopSignal, checkpoint_options, first_error, job_options,
 };
-use tiderace_runtime::runtime::remote::{WorkingDirectory, is_remote};
-use tiderace_runtime::runtime::restore::{self, StoredCheckpoint, Target, worker_volume};
+use tiderace_runtime::runtime::remote::WorkingDirectory;
+use tiderace_runtime::runtime::restore::{self, StoredCheckpoint, Target};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, SavepointDestination, SavepointSource};
 use tiderace_runtime::runtime::{RunOptions, find_checkpoint};
 
+use crate::deployment::{CHECKPOINTS, COPIED_US, Deployment, HOSTS_MAX, JOB, Layout, Tuning, connectors};
 use crate::machine::scheduler::{self, Event};
-use crate::models::{sinks, source};
-use crate::pods::{self, Delivery};
-use crate::script::WORKERS_MAX;
 use crate::trace;
 
-pub const JOB: &str = "simulated";
-/// The least memory that a core with a state directory may have.
-const SPILLING_CORE_BYTES: usize = 4 << 20;
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many checkpoints were completed, in all runs.
-pub static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
-
-/// When each worker has last run in its own process with a standby, µs.
-pub static COPIED_US: [AtomicU64; WORKERS_MAX] = [const { AtomicU64::new(0) }; WORKERS_MAX];
 /// The workers whose copies count, as `workers.json` has them; 0 while there are none, or they are being removed.
 static COPYING_WORKERS: AtomicUsize = AtomicUsize::new(0);
-
-/// Where a job runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Layout {
-    /// `None`: one process, without a group.
-    pub workers: Option<usize>,
-    /// Of each worker's state, in a job without a bucket.
-    pub copies: usize,
-    pub cores_each: usize,
-    pub max_parallelism: u32,
-}
-
-/// The options that stay the same in all runs.
-#[derive(Clone, Copy, Debug)]
-pub struct Tuning {
-    pub tick_ms: u64,
-    pub checkpoint_interval_ms: u64,
-    pub poll_rows: usize,
-    pub edge_bytes_max: usize,
-    pub spills: bool,
-}
-
-/// What the user starts.
-#[derive(Clone)]
-pub struct Deployment {
-    pub sql: String,
-    pub layout: Layout,
-    pub tuning: Tuning,
-    /// Of its checkpoints.
-    pub location: PathBuf,
-    /// Counts until `location` has a checkpoint.
-    pub savepoint: Option<PathBuf>,
-}
 
 /// What the processes of a job need to start.
 pub struct Launch {
     pub deployment: Deployment,
     pub planner: Planner,
     pub reopens_finished: bool,
-    pub state: State,
-}
-
-pub enum State {
     /// All processes use one directory.
-    Shared { target: Target, _working: Option<WorkingDirectory> },
-    /// Each pod has its own copy of its part of the bucket, and takes its delivery once.
-    Pods(Vec<Mutex<Option<Delivery>>>),
+    pub target: Target,
+    pub _working: Option<WorkingDirectory>,
 }
 
 /// What all workers of a group are told.
@@ -102,21 +53,7 @@ pub enum Exit {
     Stopped,
 }
 
-impl Layout {
-    pub fn processes(&self) -> usize {
-        self.workers.unwrap_or(1)
-    }
-}
-
-pub fn planner() -> Planner {
-    let upserts = Connector::new(&source::UPSERTS).upserts_if(|_| true).stamps_records();
-    let models = [&source::SPEC, &source::CHANGES, &sinks::LEDGER, &sinks::STORE].map(Connector::new);
-    // The choice between compiled code and the kernels depends on real time.
-    let planner = Planner::new().setting("engine.compile-expressions", "never");
-    planner.connectors(models.into_iter().chain([upserts]).fold(Connectors::default(), Connectors::with_connector))
-}
-
-pub fn say(text: &str) {
+fn say(text: &str) {
     trace::note(format_args!("{text}"));
 }
 
@@ -143,18 +80,13 @@ fn bring_home(location: &Path) -> Result<()> {
 }
 
 impl Deployment {
-    /// Whether workers take over from each other, if there are enough.
-    pub fn has_failover(&self) -> bool {
-        self.has_pods() || self.layout.copies > 1
-    }
-
     fn prepare_copies(&self) -> Result<()> {
         let workers = if self.layout.copies > 1 { self.layout.processes() } else { 0 };
         bring_home(&self.location)?;
 
         if workers == 0 || workers != COPYING_WORKERS.load(Ordering::Relaxed) {
             COPYING_WORKERS.store(0, Ordering::Relaxed);
-            for worker in (0..WORKERS_MAX).map(|worker| self.folder_of(worker)).filter(|worker| worker.join("copies").exists()) {
+            for worker in (0..HOSTS_MAX).map(|worker| self.folder_of(worker)).filter(|worker| worker.join("copies").exists()) {
                 let removed =
                     std::fs::remove_dir_all(worker.join("copies")).and_then(|()| tiderace_storage::sync_directory(&worker));
                 removed.map_err(|error| Diagnostic::new(Code::CheckpointFailed, error.to_string()))?;
@@ -165,24 +97,13 @@ impl Deployment {
         Ok(())
     }
 
-    /// Workers with a bucket are pods, which take over from each other. Other workers are local processes.
-    pub fn has_pods(&self) -> bool {
-        self.layout.workers.is_some() && is_remote(&self.location)
-    }
-
-    /// What a worker has on its own disk.
-    pub fn folder_of(&self, worker: usize) -> PathBuf {
-        if self.has_pods() { format!("pod-{worker}").into() } else { self.location.join(format!("worker-{worker}")) }
-    }
-
     /// Plans the job for its checkpoint, and brings the state into its plan and layout.
-    pub fn prepare(self, order_id: u64) -> Result<Exit> {
-        let planner = planner()
-            .cores(self.layout.processes() * self.layout.cores_each)
-            .setting("engine.tick", format!("{} ms", self.tuning.tick_ms))
-            .setting("checkpoint.interval", format!("{} ms", self.tuning.checkpoint_interval_ms));
-        let launch = if self.has_pods() { pods::prepare(self, planner, order_id) } else { self.prepare_directory(&planner) };
-        launch.map(Arc::new).map(Exit::Prepared)
+    pub fn prepare(self) -> Result<Exit> {
+        let mut planner = Planner::new().connectors(connectors()).cores(self.layout.processes() * self.layout.cores_each);
+        for (name, value) in self.settings() {
+            planner = planner.setting(name, value);
+        }
+        self.prepare_directory(&planner).map(Arc::new).map(Exit::Prepared)
     }
 
     fn prepare_directory(self, planner: &Planner) -> Result<Launch> {
@@ -206,8 +127,8 @@ impl Deployment {
             trace::count(if stored.shape() == target.shape { "resumed starts" } else { "rescales" });
         }
 
-        let state = State::Shared { target, _working: Some(restore.working) };
-        Ok(Launch { deployment: self, planner: restore.planner, reopens_finished: prepared.reopens_finished, state })
+        let reopens_finished = prepared.reopens_finished;
+        Ok(Launch { deployment: self, planner: restore.planner, reopens_finished, target, _working: Some(restore.working) })
     }
 
     fn options(&self, plan: &JobPlan, worker: usize) -> RunOptions {
@@ -216,8 +137,7 @@ impl Deployment {
         let mut options =
             RunOptions { poll_rows, edge_bytes_max, pin: false, ..job_options(plan, JOB, cores_each, max_parallelism) };
         if spills {
-            // A standby shares its memory.
-            options.memory_bytes = SPILLING_CORE_BYTES * cores_each * if self.has_failover() { 2 } else { 1 };
+            options.memory_bytes = self.spilling_memory_bytes();
             options.state_directory = Some(format!("state-{worker}").into());
         }
 
@@ -234,41 +154,28 @@ impl Launch {
         let plan = new_plan(worker)?;
 
         let mut checkpoints = checkpoint_options(&plan, PathBuf::new(), self.reopens_finished);
-        let mut mirror = None;
-        let mut is_start_committed = false;
-        match &self.state {
-            State::Shared { target, .. } => {
-                checkpoints.directory = target.volumes[worker].clone();
-                checkpoints.definition = target.definition.clone();
-            }
-            State::Pods(deliveries) => {
-                let delivery = deliveries[worker].lock().unwrap().take();
-                is_start_committed = delivery.is_none();
-                checkpoints.directory = worker_volume(mirror.insert(pods::open(deployment, worker, delivery)?).path(), worker);
-            }
-        }
+        checkpoints.directory = self.target.volumes[worker].clone();
+        checkpoints.definition = self.target.definition.clone();
 
         let runner =
             Runner::new(RunOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
         let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone(), copies: None };
-        let (end, _) = match (deployment.layout.workers, &self.state) {
-            (None, State::Shared { target, .. }) => {
-                runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(target)))?
-            }
-            _ => {
+        let (end, _) = match deployment.layout.workers {
+            None => runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(&self.target)))?,
+            Some(_) => {
                 let layout = deployment.layout;
                 let work = &deployment.folder_of(worker);
                 let find = || find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism);
                 let found = (layout.copies == 1).then(find).transpose()?.flatten();
 
                 // The process stays up after the job's end, so that the others keep their quorum.
-                let group = self.join(worker, epoch, found.map_or(0, |found| found.version), is_start_committed)?;
+                let group = self.join(worker, epoch, found.map_or(0, |found| found.version))?;
                 let group = &*Box::leak(Box::new(group));
                 observer.copies = group.copies().cloned();
 
-                let output = &mirror.as_ref().map(|_| OutputFolders::new(&plan, JOB, epoch.number, group)).unwrap_or_default();
+                let output = &OutputFolders::default();
                 let failover = group.has_failover().then_some(Failover {
-                    mirror: mirror.as_ref(),
+                    mirror: None,
                     work,
                     output,
                     progress: &say,
@@ -288,7 +195,7 @@ impl Launch {
         }
     }
 
-    fn join(&self, worker: usize, epoch: &Epoch, checkpoint: u64, is_start_committed: bool) -> Result<Group> {
+    fn join(&self, worker: usize, epoch: &Epoch, checkpoint: u64) -> Result<Group> {
         let addresses =
             Vec::from_iter((0..self.deployment.layout.processes()).map(|worker| format!("127.0.0.1:{}", 8000 + worker)));
         let listener = TcpListener::bind(&addresses[worker]).unwrap();
@@ -297,7 +204,6 @@ impl Launch {
         let mut config = Config::new(JOB, epoch.number, group::build(), self.deployment.folder_of(worker).join("raft"));
         config.checkpoint = checkpoint;
         config.link_timeout = LINK_TIMEOUT;
-        config.is_start_committed = is_start_committed;
         config.failover_timeout = self.deployment.has_failover().then_some(FAILOVER_TIMEOUT);
         config.peers = Some(Peers::new(worker, addresses, listener, tls));
 

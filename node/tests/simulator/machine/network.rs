@@ -1,8 +1,9 @@
-//! TCP and `epoll` in memory. Nothing reaches the kernel's network, and a port alone names a listener.
+//! TCP and `epoll` in memory. Nothing reaches the kernel's network.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::c_int;
 use std::io::Read as _;
+use std::net::SocketAddrV4;
 use std::sync::{Mutex, MutexGuard};
 
 use libc::{EAGAIN, ECONNRESET, EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP, epoll_event};
@@ -40,7 +41,7 @@ pub struct Network {
 struct Object {
     owner: ProcessId,
     host: usize,
-    port: Option<u16>,
+    address: Option<SocketAddrV4>,
     peer: Option<Peer>,
     inbox: VecDeque<Segment>,
     watcher: Option<Watcher>,
@@ -197,12 +198,12 @@ impl Network {
         }
     }
 
-    pub(super) fn bind(&mut self, socket: usize, port: u16) {
-        self.get(socket).port = Some(port);
+    pub(super) fn bind(&mut self, socket: usize, address: SocketAddrV4) {
+        self.get(socket).address = Some(address);
     }
 
-    pub(super) fn port(&mut self, socket: usize) -> u16 {
-        self.get(socket).port.unwrap_or(0)
+    pub(super) fn address(&mut self, socket: usize) -> Option<SocketAddrV4> {
+        self.get(socket).address
     }
 
     fn arrival_us(&self, from: usize, to: Peer) -> u64 {
@@ -213,9 +214,10 @@ impl Network {
         scheduler::now_us() + scheduler::random(|random| random.within(1..=if from == to.host { 1 } else { self.latency_us_max }))
     }
 
-    pub(super) fn connect(&mut self, socket: usize, port: u16) {
+    pub(super) fn connect(&mut self, socket: usize, address: SocketAddrV4) {
         let client = Peer { object: socket, host: self.get(socket).host, is_server: false };
-        let Some((&listener, &Object { owner, host, .. })) = self.objects.iter().find(|(_, object)| object.port == Some(port))
+        let Some((&listener, &Object { owner, host, .. })) =
+            self.objects.iter().find(|(_, object)| object.address == Some(address))
         else {
             return self.get(socket).deliver(scheduler::now_us(), Content::Reset);
         };

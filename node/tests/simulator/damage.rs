@@ -21,10 +21,11 @@ pub fn next_victim(volumes: &[PathBuf], host: usize, done: &BTreeSet<String>) ->
     let mut victims = BTreeMap::new();
     for path in files(&volumes[host]) {
         let relative = path.strip_prefix(&volumes[host]).unwrap().to_str().unwrap();
-        let (owner, rest) = match relative.strip_prefix("copies/worker-").and_then(|rest| rest.split_once('/')) {
-            Some((owner, rest)) => (owner.parse().unwrap(), rest),
-            None => (host, relative),
-        };
+        let (owner, rest) =
+            match relative.trim_start_matches('.').strip_prefix("copies/worker-").and_then(|rest| rest.split_once('/')) {
+                Some((owner, rest)) => (owner.parse().unwrap(), rest),
+                None => (host, relative),
+            };
         let words = rest.split_inclusive(['/', '-', '.']).map(|word| {
             let separator = word.trim_start_matches(char::is_alphanumeric);
             if word.contains(char::is_numeric) { format!("N{separator}") } else { word.to_owned() }
@@ -43,14 +44,15 @@ pub fn next_victim(volumes: &[PathBuf], host: usize, done: &BTreeSet<String>) ->
 
 fn is_copied(volumes: &[PathBuf], owner: usize, path: &str) -> bool {
     let original = fs::read(volumes[owner].join(path)).ok();
-    volumes.iter().any(|volume| fs::read(volume.join(format!("copies/worker-{owner}/volume/{path}"))).ok() == original)
+    let mut folders = volumes.iter().flat_map(|volume| [volume.join("copies"), volume.join(".copies")]);
+    folders.any(|copies| fs::read(copies.join(format!("worker-{owner}/volume/{path}"))).ok() == original)
 }
 
 /// In the order of their names.
 fn files(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
     let entries = BTreeSet::from_iter(entries.map(|entry| entry.unwrap().path()));
-    entries.iter().flat_map(|entry| files(entry)).collect()
+    entries.iter().filter(|entry| !entry.is_symlink()).flat_map(|entry| files(entry)).collect()
 }
 
 /// Changes neither the file's length nor its time. Zeros at its end are left alone, as they are unused.

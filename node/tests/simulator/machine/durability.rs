@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsString, c_int};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -18,6 +18,9 @@ use crate::trace;
 /// The newest synced state of each inode. tmpfs doesn't reuse their numbers.
 static SYNCED: Mutex<BTreeMap<u64, Snapshot>> = Mutex::new(BTreeMap::new());
 
+/// The target of each symbolic link, by its inode. It is durable with its name.
+static LINKS: Mutex<BTreeMap<u64, PathBuf>> = Mutex::new(BTreeMap::new());
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Inode {
     number: u64,
@@ -25,6 +28,12 @@ struct Inode {
 }
 
 type Entries = BTreeMap<OsString, Inode>;
+
+enum Survivor {
+    Folder,
+    File(Vec<u8>),
+    Link(PathBuf),
+}
 
 /// A file or folder at one time.
 #[derive(Clone, Default)]
@@ -50,6 +59,9 @@ impl Snapshot {
 
         let entry = |entry: fs::DirEntry| {
             let metadata = entry.metadata().unwrap();
+            if metadata.is_symlink() {
+                LINKS.lock().unwrap().insert(metadata.ino(), fs::read_link(entry.path()).unwrap());
+            }
             (entry.file_name(), Inode { number: metadata.ino(), is_folder: metadata.is_dir() })
         };
         Self { entries: fs::read_dir(path).into_iter().flatten().flatten().map(entry).collect(), ..empty }
@@ -67,6 +79,10 @@ pub(super) fn keep(snapshot: Snapshot) {
 /// Replaces the content of a folder, which stands for a mounted volume, by what a power loss leaves. Nobody may be using it.
 pub fn lose_power(volume: &Path) {
     unsimulated(|| {
+        if !volume.exists() {
+            return;
+        }
+
         let mut present = BTreeMap::new();
         let root = scan(volume, &mut present);
         let mut survivors = Vec::new();
@@ -75,11 +91,15 @@ pub fn lose_power(volume: &Path) {
             if inode.is_folder { fs::remove_dir_all(volume.join(name)) } else { fs::remove_file(volume.join(name)) }.unwrap();
         }
 
-        for (path, content) in &survivors {
-            content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
+        for (path, survivor) in &survivors {
+            match survivor {
+                Survivor::Folder => fs::create_dir(path).unwrap(),
+                Survivor::File(content) => fs::write(path, content).unwrap(),
+                Survivor::Link(target) => symlink(target, path).unwrap(),
+            }
         }
 
-        for path in survivors.iter().map(|(path, _)| path.as_path()).chain([volume]) {
+        for path in survivors.iter().map(|(path, _)| path.as_path()).filter(|path| !path.is_symlink()).chain([volume]) {
             keep(Snapshot::at(path));
         }
     });
@@ -88,8 +108,8 @@ pub fn lose_power(volume: &Path) {
 /// Adds a tree to `present`, and returns the number of its root.
 fn scan(path: &Path, present: &mut BTreeMap<u64, Snapshot>) -> u64 {
     let snapshot = Snapshot::at(path);
-    for name in snapshot.entries.keys() {
-        scan(&path.join(name), present);
+    for path in snapshot.entries.keys().map(|name| path.join(name)).filter(|path| !path.is_symlink()) {
+        scan(&path, present);
     }
     let number = snapshot.number;
     present.insert(number, snapshot);
@@ -102,8 +122,8 @@ fn states(number: u64, present: &BTreeMap<u64, Snapshot>) -> (Snapshot, Snapshot
     (synced.clone(), present.get(&number).cloned().unwrap_or(synced))
 }
 
-/// Lists what is left below a folder, parents first; each file with its content.
-fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, all: &mut Vec<(PathBuf, Option<Vec<u8>>)>) {
+/// Lists what is left below a folder, parents first.
+fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, all: &mut Vec<(PathBuf, Survivor)>) {
     let (synced, now) = states(folder, present);
     let entries = surviving_entries(&synced.entries, &now.entries);
     for name in now.entries.keys().filter(|name| entries.get(*name) != now.entries.get(*name)) {
@@ -114,8 +134,13 @@ fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, al
     for (name, inode) in entries {
         let path = path.join(name);
         if inode.is_folder {
-            all.push((path.clone(), None));
+            all.push((path.clone(), Survivor::Folder));
             add_survivors(inode.number, &path, present, all);
+            continue;
+        }
+
+        if let Some(target) = LINKS.lock().unwrap().get(&inode.number) {
+            all.push((path, Survivor::Link(target.clone())));
             continue;
         }
 
@@ -125,7 +150,7 @@ fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, al
             trace::count("torn files");
             trace::note(format_args!("the power loss tears {}", path.display()));
         }
-        all.push((path, Some(content)));
+        all.push((path, Survivor::File(content)));
     }
 }
 

@@ -9,10 +9,11 @@
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod damage;
+mod deployment;
+mod local;
 mod machine;
 mod models;
-mod pods;
-mod programs;
+mod nodes;
 mod queries;
 mod random;
 mod scenario;
@@ -27,13 +28,14 @@ use std::process::{Command, ExitCode};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use tiderace_planner::plan::ExplainFormat;
+use tiderace_planner::plan::{ExplainFormat, Planner};
 use tiderace_runtime::runtime::defects::Defect;
 use tiderace_testing::rounds;
 
+use crate::deployment::{NO_COMPILED_CODE, Platform, connectors};
 use crate::queries::{Output, Query};
 use crate::random::Random;
-use crate::script::{FIRST_DAMAGING_SEED, Fault, Script, Trouble, WORKERS_MAX};
+use crate::script::{DAMAGE, FIRST_DAMAGING_SEED, Fault, Script, Trouble};
 use crate::trace::{Promise, Report};
 use crate::workload::{Target, Workload};
 
@@ -41,6 +43,18 @@ use crate::workload::{Target, Workload};
 const SEARCHED_SEEDS: usize = 100;
 /// What must have happened with at least one seed, and the scripts to try if the first seeds lack it.
 const COVERED: &[(&str, fn(&Script) -> bool)] = &[
+    ("Edit on Machines", |s| s.platform == Platform::Machines && s.faults == [Fault::Edit]),
+    ("Edit on Pods", |s| s.platform == Platform::Pods && s.faults == [Fault::Edit]),
+    ("RescaleInPlace on Pods", |s| matches!(s.faults[..], [Fault::RescaleInPlace(_)]) && s.layout.has_copies()),
+    ("Savepoint on Pods", |s| s.platform == Platform::Pods && matches!(s.faults[..], [Fault::Savepoint(_)])),
+    ("Snapshot on Pods", |s| s.faults == [Fault::Snapshot]),
+    ("absent workers on Machines", |s| s.platform == Platform::Machines && s.faults == [Fault::Absence]),
+    ("absent workers on Pods", |s| s.platform == Platform::Pods && s.faults == [Fault::Absence]),
+    ("dropped hosts", |s| s.faults == [Fault::DroppedHost]),
+    ("evictions", |s| s.faults == [Fault::Eviction]),
+    ("faults inside changes", |s| matches!(s.faults[..], [Fault::RescaleInPlace(_)])),
+    ("lost volumes of new workers", |s| s.faults == [Fault::LostNewVolume]),
+    ("swapped addresses", |s| s.faults == [Fault::SwappedAddresses]),
     ("broken links", |s| s.faults == [Fault::BrokenLink]),
     ("failed syncs", |s| s.faults == [Fault::FailedSync]),
     ("full disks", |s| s.faults == [Fault::FullDisk]),
@@ -58,17 +72,18 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("pods with MissesBucket", |s| s.faults == [Fault::HalfAlive(Trouble::MissesBucket)]),
     ("pods with MissesPeer", |s| s.faults == [Fault::HalfAlive(Trouble::MissesPeer)]),
     ("power losses of one worker", |s| s.faults == [Fault::PowerLoss] && s.layout.processes() > 1),
-    ("rebuilding edits", |s| s.faults == [Fault::Edit] && s.workload.has("totals")),
+    ("rebuilding edits", |s| s.platform == Platform::Local && s.faults == [Fault::Edit] && s.workload.has("totals")),
     ("refused starts", |s| s.faults == [Fault::RefusedStart]),
-    ("rescales", |s| matches!(s.faults[..], [Fault::Rescale(_)])),
-    ("restored savepoints", |s| matches!(s.faults[..], [Fault::Savepoint(_)])),
-    ("resumed starts", |s| s.faults == [Fault::Kill]),
+    ("rescales", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Rescale(_)])),
+    ("restored savepoints", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Savepoint(_)])),
+    ("resumed starts", |s| s.platform == Platform::Local && s.faults == [Fault::Kill]),
     ("rows behind a late checkpoint", |s| s.faults == [Fault::UnreachableBucket] && s.layout.processes() > 1),
     ("slow requests", |s| s.faults == [Fault::SlowBucket]),
-    ("spills", |s| s.workload.has("texts")),
+    ("spills", |s| s.platform == Platform::Local && s.workload.has("texts")),
     ("stops", |s| matches!(s.faults[..], [Fault::Savepoint(_)])),
-    ("takeovers", |s| s.faults == [Fault::LostHost]),
+    ("takeovers", |s| s.platform == Platform::Local && s.faults == [Fault::LostHost]),
     ("takeovers from copies", |s| s.faults == [Fault::LostHost] && !s.has_bucket),
+    ("tight volumes", |s| s.faults == [Fault::TightVolumes]),
     ("torn files", |s| s.faults == [Fault::PowerLoss]),
     ("waits for a target", |s| s.faults == [Fault::TargetOutage]),
     ("wrong clocks", |s| matches!(s.faults[..], [Fault::WrongClock(_)])),
@@ -77,7 +92,7 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
 
 type TestResult = Result<(), String>;
 
-const TESTS: [(&str, fn() -> TestResult); 8] = [
+const TESTS: [(&str, fn() -> TestResult); 12] = [
     ("each_query_has_its_operators", each_query_has_its_operators),
     ("jobs_keep_their_promises_under_all_faults", jobs_keep_their_promises_under_all_faults),
     ("a_flipped_bit_in_any_file_loses_no_row", a_flipped_bit_in_any_file_loses_no_row),
@@ -92,15 +107,31 @@ const TESTS: [(&str, fn() -> TestResult); 8] = [
     }),
     ("finds_a_wrong_clock_that_expires_all_state", || {
         finds(Defect::TrustsEveryClock, Promise::ExactRows, |script| {
-            let is_small = !script.has_bucket && script.layout.workers == Some(2) && script.layout.cores_each == 1;
+            let is_small =
+                script.platform == Platform::Local && script.layout.workers == Some(2) && script.layout.cores_each == 1;
             is_small && script.workload.has("expiring") && script.faults == [Fault::WrongClock(3)]
         })
     }),
     ("finds_a_backlog_that_blocks_every_start", || {
         finds(Defect::JoinsWithAllPieces, Promise::CleanFailure, |script| {
             let is_large = matches!(script.faults[..], [Fault::Backlog(bytes)] if bytes > tiderace_cluster::ENTRY_BYTES_MAX);
-            is_large && !script.has_bucket && script.layout.workers == Some(2) && script.workload.sinks[0].1 == Target::Ledger
+            is_large
+                && script.platform == Platform::Local
+                && script.layout.workers == Some(2)
+                && script.workload.sinks[0].1 == Target::Ledger
         })
+    }),
+    ("finds_a_repair_that_fills_the_volumes", || {
+        finds(Defect::CopiesWithoutRoom, Promise::CleanFailure, |script| script.faults == [Fault::TightVolumes])
+    }),
+    ("finds_a_new_worker_that_needs_its_empty_volume", || {
+        finds(Defect::NeedsVolumeWithoutState, Promise::CleanFailure, |script| script.faults == [Fault::LostNewVolume])
+    }),
+    ("finds_hosts_that_trust_their_stored_roster", || {
+        finds(Defect::TrustsStoredRoster, Promise::CleanFailure, |script| script.faults == [Fault::SwappedAddresses])
+    }),
+    ("finds_a_damaged_raft_log_that_keeps_a_worker_out", || {
+        finds_among(Defect::KeepsDamagedRaftLog, Promise::Progress, [FIRST_DAMAGING_SEED + 1])
     }),
 ];
 
@@ -179,7 +210,7 @@ fn explore(seeds: impl Iterator<Item = u64>) -> Result<BTreeMap<String, u64>, St
     for seed in seeds {
         let report = simulate(seed, None);
         for (promise, text) in &report.violations {
-            println!("seed {seed}: {promise:?}: {text}");
+            println!("seed {seed} ({}): {promise:?}: {text}", Script::of(seed).summary());
         }
         for (what, count) in report.counts {
             *counts.entry(what).or_default() += count;
@@ -213,7 +244,7 @@ fn jobs_keep_their_promises_under_all_faults() -> TestResult {
 }
 
 fn a_flipped_bit_in_any_file_loses_no_row() -> TestResult {
-    let counts = explore((FIRST_DAMAGING_SEED..).take(rounds(1, 1 + WORKERS_MAX)))?;
+    let counts = explore((FIRST_DAMAGING_SEED..).take(rounds(1, DAMAGE.len())))?;
     let few = ["in checkpoints/N.json", "in volume/checkpoints/N.json"];
     let others = ["job.json", "N.data", "undo/N", "undo/written", "index.json", "record.json", "lengths/", "raft/"];
     for file in few.into_iter().chain(rounds(Vec::new(), others.to_vec())) {
@@ -250,7 +281,8 @@ static EXPLAINED: LazyLock<Vec<Result<String, String>>> = LazyLock::new(|| queri
 /// The EXPLAIN of a query on two cores.
 fn explain(query: &Query) -> Result<String, String> {
     let target = if query.output == Output::Keyed { Target::Store } else { Target::Files };
-    let plan = programs::planner().cores(2).plan(&Workload::new(vec![(query.name, target)]).sql());
+    let planner = Planner::new().connectors(connectors()).setting(NO_COMPILED_CODE.0, NO_COMPILED_CODE.1);
+    let plan = planner.cores(2).plan(&Workload::new(vec![(query.name, target)]).sql());
     plan.map(|plan| plan.explain(ExplainFormat::Text)).map_err(|errors| errors.to_string())
 }
 
@@ -265,12 +297,16 @@ fn each_query_has_its_operators() -> TestResult {
 
 /// Puts a defect back, and looks for a seed that breaks the promise only then. To save time, it skips scripts that can't.
 fn finds(defect: Defect, promise: Promise, suits: fn(&Script) -> bool) -> TestResult {
+    finds_among(defect, promise, seeds_with(suits))
+}
+
+fn finds_among(defect: Defect, promise: Promise, seeds: impl IntoIterator<Item = u64>) -> TestResult {
     if !cfg!(debug_assertions) {
         return Err("defects exist only in builds with debug assertions".to_owned());
     }
     let breaks = |seed, defect| simulate(seed, defect).violations.into_iter().find(|(broken, _)| *broken == promise);
-    let found = seeds_with(suits).find_map(|seed| Some((seed, breaks(seed, Some(defect))?)));
-    let (seed, (_, text)) = found.ok_or_else(|| format!("none of {SEARCHED_SEEDS} seeds breaks {promise:?}"))?;
+    let found = seeds.into_iter().find_map(|seed| Some((seed, breaks(seed, Some(defect))?)));
+    let (seed, (_, text)) = found.ok_or_else(|| format!("no seed breaks {promise:?}"))?;
     println!("with {defect:?}, seed {seed}: {text}");
     breaks(seed, None).map_or(Ok(()), |(_, text)| Err(format!("seed {seed} fails without the defect, too: {text}")))
 }

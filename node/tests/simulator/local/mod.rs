@@ -1,0 +1,4 @@
+//! A job on one machine, as `tiderace run` starts it.
+
+pub mod programs;
+pub mod supervisor;

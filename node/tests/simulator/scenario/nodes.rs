@@ -1,0 +1,259 @@
+//! Changes of a job of nodes, with faults inside them.
+
+use tiderace_crds::admin::v1::AbsentWorker;
+
+use super::{Changes, STUCK_US, Scenario, new_location};
+use crate::deployment::Platform;
+use crate::machine::disk::{self, LARGE_BYTES, Volume};
+use crate::machine::network::network;
+use crate::machine::scheduler::unsimulated;
+use crate::nodes::cluster::Cluster;
+use crate::script::Fault;
+use crate::supervisor::Supervisor;
+use crate::trace::{self, Promise};
+
+/// A new worker loses its volume within this many effects after it has begun to join its group.
+const JOINING_EFFECTS_MAX: u64 = 30;
+/// The size of a tight volume, as a share of the most that any has held.
+const TIGHT_PERCENT: u64 = 120;
+/// Long enough for the survivors to begin new copies, µs.
+const REPAIR_US: u64 = 2_000_000;
+
+impl Changes for Scenario<Cluster> {
+    fn change(&mut self, fault: Fault) {
+        self.await_change();
+        self.expect_copies();
+
+        let workers = self.deployment.layout.processes();
+        match fault {
+            Fault::Backlog(bytes) => {
+                self.leave_unpublished_output(bytes);
+                self.supervisor.kill_all();
+                return self.launch();
+            }
+            Fault::Eviction => return self.evict(),
+            Fault::SwappedAddresses => return self.swap_addresses(),
+            Fault::Absence => return self.go_on_without_a_worker(),
+            Fault::DroppedHost => return self.drop_the_last_host(),
+            Fault::LostNewVolume => return self.lose_the_volume_of_a_new_worker(),
+            Fault::TightVolumes => return self.lose_a_host_with_tight_volumes(),
+            Fault::Edit => {
+                self.edit();
+                self.redeploy(workers, Vec::new());
+            }
+            Fault::Rescale(layout) => {
+                self.deployment.layout = layout;
+                self.redeploy(workers, Vec::new());
+            }
+            Fault::RescaleInPlace(workers) => {
+                self.deployment.layout.workers = Some(workers);
+                self.supervisor.rescale_in_place(&self.deployment, Vec::new());
+            }
+            Fault::Savepoint(layout) => {
+                self.deployment.layout = layout;
+                self.deployment.location = new_location("checkpoints", self.has_bucket);
+                self.supervisor.move_by_savepoint(&self.deployment, &new_location("savepoint", true));
+            }
+            Fault::Snapshot => self.supervisor.take_snapshot(&new_location("snapshot", true)),
+            _ => unreachable!("nodes don't meet {fault:?}"),
+        }
+
+        self.disturb_the_change();
+        self.await_change();
+        trace::count(&format!("{} on {:?}", fault.name(), self.deployment.platform));
+    }
+}
+
+impl Scenario<Cluster> {
+    /// A worker that has missed the end must learn of it.
+    pub(super) fn expect_all_to_finish(&mut self) {
+        if !self.supervisor.run_until(STUCK_US, Cluster::have_all_finished) {
+            trace::fail(Promise::Termination, "a worker doesn't learn that the job has finished".to_owned());
+        }
+    }
+
+    fn expect(&mut self, what: &str, holds: impl Fn(&Cluster) -> bool) {
+        if !self.run_until(STUCK_US, holds) {
+            trace::fail(Promise::Progress, format!("waited in vain for {what}"));
+        }
+    }
+
+    fn await_change(&mut self) {
+        if !self.run_until(STUCK_US, |cluster| cluster.steps_left() == 0) {
+            trace::fail(Promise::Progress, format!("a change is stuck in {}", self.supervisor.step()));
+        }
+    }
+
+    /// Starts the current deployment in new processes. So many workers have run before.
+    fn redeploy(&mut self, workers: usize, absent: Vec<AbsentWorker>) {
+        if self.deployment.platform == Platform::Pods {
+            return self.supervisor.replace_pods(&self.deployment, absent, self.random.one_in(2));
+        }
+
+        let lost = self.supervisor.hosts().lost;
+        let mut hosts = Vec::from_iter((0..workers.max(self.deployment.layout.processes())).filter(|host| Some(*host) != lost));
+        let first = self.random.index(hosts.len());
+        hosts.rotate_left(first);
+        self.supervisor.restart_machines(&self.deployment, &hosts);
+    }
+
+    /// In two of three changes, a fault hits one of the steps.
+    fn disturb_the_change(&mut self) {
+        if self.random.one_in(3) {
+            return;
+        }
+
+        // The last step takes no time.
+        let steps = self.supervisor.steps_left() as u64;
+        let left = self.random.within(steps.min(2)..=steps) as usize;
+        self.run_until(STUCK_US, |cluster| cluster.steps_left() <= left);
+        let victim = self.await_moment(0);
+        if self.supervisor.steps_left() > 0 {
+            trace::count("faults inside changes");
+        }
+
+        trace::note(format_args!("FAULT at host {victim} in {}", self.supervisor.step()));
+        match self.random.index(5) {
+            0 => _ = network().reset([victim, (victim + 1) % self.deployment.layout.processes()]),
+            1 | 2 => self.supervisor.kill(victim),
+            _ => self.lose_power(victim),
+        }
+    }
+
+    fn evict(&mut self) {
+        let victim = self.random.index(self.deployment.layout.processes());
+        self.supervisor.terminate(victim);
+        self.expect("a node to exit", |cluster| !cluster.is_terminating(victim));
+        trace::count("evictions");
+    }
+
+    fn swap_addresses(&mut self) {
+        let workers = self.deployment.layout.processes();
+        let first = self.random.index(workers);
+        let second = (first + 1) % workers;
+        self.supervisor.kill(first);
+        self.supervisor.kill(second);
+        self.supervisor.addresses.swap(first, second);
+
+        self.expect_copies();
+        self.expect_rows("after two hosts have swapped their addresses");
+        trace::count("swapped addresses");
+    }
+
+    /// Loses a host, and waits until the others share its vnodes. Returns what a start order says of it.
+    fn share_the_vnodes_of(&mut self, victim: usize) -> Vec<AbsentWorker> {
+        self.supervisor.hosts().lost = Some(victim);
+        self.supervisor.kill(victim);
+        self.expect_rows("while one worker is gone");
+        self.expect("a takeover", |cluster| cluster.standby_of(victim).is_some());
+
+        let absent = vec![AbsentWorker::new(victim as u32, self.supervisor.standby_of(victim).unwrap())];
+        if self.deployment.platform == Platform::Pods {
+            self.supervisor.rescale_in_place(&self.deployment, absent.clone());
+            self.disturb_the_change();
+            self.await_change();
+        }
+
+        self.expect("the others to share the vnodes of a lost worker", |cluster| cluster.vnodes_of(victim) == Some(0));
+        self.expect_rows("while a worker is absent");
+        absent
+    }
+
+    fn go_on_without_a_worker(&mut self) {
+        let workers = self.deployment.layout.processes();
+        let victim = self.random.index(workers);
+        let absent = self.share_the_vnodes_of(victim);
+        if self.random.one_in(2) {
+            self.edit();
+            self.redeploy(workers, absent);
+            self.disturb_the_change();
+            self.await_change();
+            trace::count("edits without a worker");
+        }
+
+        if self.random.one_in(2) {
+            self.lose_volume(victim);
+        }
+        // It comes back as a new pod, or with the new job file.
+        self.supervisor.note_new_volume(victim);
+        self.supervisor.hosts().lost = None;
+
+        if self.deployment.platform == Platform::Pods {
+            self.expect("a worker to get its work back", |cluster| cluster.is_at_home(victim));
+            self.expect_copies();
+            self.supervisor.rescale_in_place(&self.deployment, Vec::new());
+            self.await_change();
+        }
+        self.expect("a worker to get vnodes again", |cluster| cluster.vnodes_of(victim) > Some(0));
+        trace::count(&format!("absent workers on {:?}", self.deployment.platform));
+    }
+
+    fn drop_the_last_host(&mut self) {
+        let workers = self.deployment.layout.processes();
+        let absent = self.share_the_vnodes_of(workers - 1);
+        self.deployment.layout.workers = Some(workers - 1);
+        self.redeploy(workers, absent);
+        self.disturb_the_change();
+        self.await_change();
+
+        self.lose_volume(workers - 1);
+        self.supervisor.hosts().lost = None;
+        trace::count("dropped hosts");
+    }
+
+    fn lose_the_volume_of_a_new_worker(&mut self) {
+        let new = self.deployment.layout.processes();
+        self.lose_volume(new);
+        self.deployment.layout.workers = Some(new + 1);
+        self.redeploy(new, Vec::new());
+
+        let raft = self.deployment.folder_of(new).join(".raft");
+        while !unsimulated(|| raft.exists()) && self.supervisor.steps_left() > 0 {
+            self.await_effects(1, "a new worker to join");
+        }
+        let effects = self.random.within(1..=JOINING_EFFECTS_MAX);
+        self.await_effects(effects, "a new worker to go on");
+
+        self.supervisor.kill(new);
+        self.lose_volume(new);
+        self.await_change();
+        trace::count("lost volumes of new workers");
+    }
+
+    fn lose_a_host_with_tight_volumes(&mut self) {
+        let workers = self.deployment.layout.processes();
+        for host in 0..workers {
+            let volume = Volume { folder: self.deployment.folder_of(host), capacity_bytes: LARGE_BYTES, peak_bytes: 0 };
+            disk::of_host(host, |disk| disk.volume = Some(volume));
+        }
+        self.produce(40);
+        self.expect_rows("before the volumes are limited");
+        self.expect_copies();
+
+        let volumes = (0..workers).map(|host| disk::of_host(host, |disk| disk.volume.clone().unwrap()));
+        let capacity_bytes = volumes.map(|volume| volume.peak_bytes).max().unwrap() / 100 * TIGHT_PERCENT;
+        trace::note(format_args!("FAULT each volume has {capacity_bytes} bytes"));
+        for host in 0..workers {
+            disk::of_host(host, |disk| disk.volume.as_mut().unwrap().capacity_bytes = capacity_bytes);
+        }
+
+        let victim = self.random.index(workers);
+        self.supervisor.hosts().lost = Some(victim);
+        self.supervisor.kill(victim);
+        self.expect_rows("while one worker is gone");
+        self.run_until(REPAIR_US, |_| false);
+        self.expect_rows("while the others have no room for more copies");
+
+        self.supervisor.hosts().lost = None;
+        for host in 0..workers {
+            disk::of_host(host, |disk| disk.volume = None);
+        }
+        self.expect_copies();
+        trace::count("tight volumes");
+    }
+
+    fn await_effects(&mut self, count: u64, what: &str) {
+        trace::count_down(count);
+        self.expect(what, |_| trace::counted_down().is_some());
+    }
+}
