@@ -10,6 +10,7 @@
 //! bounded ring; one that only computes (generators, `blackhole`) declares [`Ring::Core`] and is called on the pinned core
 //! itself, where it must never block.
 
+// rustdoc ignores `#[doc(hidden)]` on these lines where `tiderace-engine` shows this module, so the definitions have it too.
 pub use tiderace_base::batch::Weights;
 pub use tiderace_base::row::{Rejected, RowKind};
 pub use tiderace_base::time::Watermark;

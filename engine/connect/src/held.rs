@@ -5,12 +5,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::error::{Code, Diagnostic, Result};
 
 /// The option with which a sink publishes every checkpoint instead.
+#[doc(hidden)]
 pub const PARTIAL_COMMITS: &str = "sink.allow-partial-commits";
 /// Each checkpoint lists all held pieces.
 const PIECES_MAX: usize = 100_000;
 
 /// The pieces that wait for a consistent checkpoint. They must survive the removal of uncommitted output.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct HeldPieces(Mutex<Vec<String>>);
 
 impl HeldPieces {

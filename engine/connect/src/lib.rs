@@ -15,7 +15,9 @@ pub mod format;
 mod held;
 pub mod infer;
 mod legacy;
+#[doc(hidden)]
 pub mod outbox;
+#[doc(hidden)]
 pub mod s3;
 pub mod socket;
 mod table;

@@ -340,6 +340,7 @@ fn too_long(record: &[u8], bytes_max: usize) -> Flaw {
 
 /// A bad record, with as much of it as is kept.
 #[must_use]
+#[doc(hidden)]
 pub fn rejected(flaw: Flaw, origin: &str, line: u64, record: &[u8]) -> Rejected {
     Rejected { code: flaw.code, message: flaw.message, origin: origin.to_owned(), position: Some(line), raw: raw_text(record) }
 }
@@ -347,6 +348,7 @@ pub fn rejected(flaw: Flaw, origin: &str, line: u64, record: &[u8]) -> Rejected 
 /// A record as [`Rejected::raw`]. Bytes that aren't UTF-8 are escaped.
 #[doc(hidden)]
 #[must_use]
+#[doc(hidden)]
 pub fn raw_text(record: &[u8]) -> String {
     let kept = &record[..record.len().min(Rejected::RAW_BYTES_MAX)];
     let mut raw = match std::str::from_utf8(kept) {

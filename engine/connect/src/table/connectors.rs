@@ -338,6 +338,7 @@ pub(super) fn is_among(patterns: &[&str], key: &str) -> bool {
 
 /// A `*` matches any text.
 #[must_use]
+#[doc(hidden)]
 pub fn matches_pattern(pattern: &str, key: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == key,

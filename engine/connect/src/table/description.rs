@@ -14,10 +14,12 @@ pub type Describe = fn(&Options) -> Result<TableDescription>;
 pub type List = fn(&Options) -> Result<Vec<ListedTable>>;
 
 /// Tells what has become of each of these tables of the database that the options name. It does I/O, like [`Describe`].
+#[doc(hidden)]
 pub type History = fn(&Options, &[ReadTable<'_>]) -> Result<Vec<TableChange>>;
 
 /// A table that a source has been reading.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct ReadTable<'a> {
     /// Its name in the database.
     pub name: &'a str,
@@ -29,6 +31,7 @@ pub struct ReadTable<'a> {
 
 /// What has happened to a table since a position, apart from logged changes of rows. The greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
 pub enum TableChange {
     /// The position doesn't tell.
     Unknown,

@@ -25,6 +25,7 @@ const SHARED: &[&str] = &[
 
 /// How a setting or an option relates to a job's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Role {
     /// It determines what the state means, so a job with another value cannot use the checkpoint.
     State,

@@ -10,6 +10,7 @@ use crate::connect::composite::TimeExprs;
 /// See [`Pushdown::with_hints`](crate::connect::Pushdown::with_hints).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ScanHints {
     /// Only rows that pass it are needed; the plan still applies it. It may name computed columns, and sees times truncated to
     /// their declared precision.

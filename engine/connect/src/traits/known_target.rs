@@ -13,10 +13,12 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::table_files;
 
 /// The option that accepts one loss in a sink's target. Its value names that loss, so a later one stops the job again.
+#[doc(hidden)]
 pub const ACCEPT_LOSS: &str = "sink.accept-loss";
 
 /// What a target's server says of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[doc(hidden)]
 pub struct TargetIdentity {
     /// Changes when the target is created again. Empty if the server has no IDs.
     pub id: String,
@@ -41,6 +43,7 @@ struct TargetRecord {
 
 /// What one worker's volume knows of a target.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct KnownTarget {
     folder: PathBuf,
     accepted: Option<String>,

@@ -2,11 +2,13 @@
 
 pub mod any_sink;
 pub mod any_source;
+#[doc(hidden)]
 pub mod composite;
 pub mod hints;
 pub mod history;
 pub mod known_target;
 pub mod lookup;
+#[doc(hidden)]
 pub mod row_times;
 pub mod run;
 pub mod sink;

@@ -17,6 +17,7 @@ const PUNCTUATION: [char; 6] = ['[', ']', '{', '}', '"', '\\'];
 
 /// The value of the connector's `unavailable.value.placeholder`.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Placeholder(Arc<Forms>);
 
 /// The placeholder in each type of column, without punctuation: as a text, in base64, in hexadecimal, as a UUID and as a list of

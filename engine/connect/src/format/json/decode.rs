@@ -18,6 +18,7 @@ use crate::format::scalar::ValueError;
 use crate::format::wire::Wire;
 
 /// Fills columns from the objects of a JSON text.
+#[doc(hidden)]
 pub struct RecordReader {
     fields: FieldSet,
     names: NameTable,

@@ -11,6 +11,7 @@ use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
 
 /// Writes single records; shared with the formats that wrap them.
+#[doc(hidden)]
 pub struct RecordWriter {
     names: Vec<String>,
     standard: TimestampStandard,
