@@ -1,4 +1,4 @@
-//! Runs a planned job. `tiderace run`, its worker processes, `tiderace serve`, `Pipeline` and the simulator are its hosts.
+//! Runs a planned job. `tiderace run`, its worker processes, nodes, `Pipeline` and the simulator are its hosts.
 //!
 //! ```text
 //! SQL ─▶ Restore, or a start order ─▶ plan ─▶ Runner ─▶ one Run after another ─▶ Events
