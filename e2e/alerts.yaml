@@ -112,6 +112,19 @@ tests:
       - expr: count by (job_name) (ALERTS{alertname="TideraceTooFewCopies", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{job_name="my-job"}', value: 1}]
+  - name: a failover that would not fit fires once for a job, and not for a moment or for a finished job
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_failover_at_risk{namespace="shop", pod="my-job-0", cause="volume"}', values: "1x30"}
+      - {series: 'tiderace_failover_at_risk{namespace="shop", pod="my-job-1", cause="volume"}', values: "1x30"}
+      - {series: 'tiderace_failover_at_risk{namespace="shop", pod="my-job-1", cause="memory"}', values: "0x30"}
+      - {series: 'tiderace_failover_at_risk{namespace="shop", pod="brief-0", cause="volume"}', values: "0x15 1x6 0x8"}
+      - {series: 'tiderace_failover_at_risk{namespace="shop", pod="done-0", cause="volume"}', values: "1x30"}
+      - {series: 'tiderace_job_state{namespace="shop", pod="done-0", state="Finished"}', values: "1x30"}
+    promql_expr_test:
+      - expr: count by (job_name) (ALERTS{alertname="TideraceFailoverAtRisk", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job_name="my-job"}', value: 1}]
   - name: a stalled job fires after a minute
     interval: 1m
     input_series:

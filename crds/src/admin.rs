@@ -169,6 +169,9 @@ pub struct ClusterStatus {
     /// workers. Absent for a job without copies.
     #[serde(skip_serializing_if = "is_zero")]
     pub copies: u32,
+    /// By worker whose state this one keeps loaded as a standby, how many complete checkpoints that state is behind.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_lag: BTreeMap<String, u64>,
     /// All workers of the job, by ordinal.
     pub workers: Vec<PeerStatus>,
 }

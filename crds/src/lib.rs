@@ -87,7 +87,7 @@ pub use problem::{ManifestError, Place, Problem};
 #[doc(hidden)]
 pub use state_spec::bucket_of;
 #[doc(hidden)]
-pub use status::FAILURES_MAX;
+pub use status::{FAILOVER_AT_RISK, FAILURES_MAX, UNDER_REPLICATED};
 pub use streaming_job::RESTART_ANNOTATION;
 #[doc(hidden)]
 pub use v1alpha1::{

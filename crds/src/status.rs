@@ -15,6 +15,11 @@ use crate::workers_status::WorkersStatus;
 /// How many failures the status keeps for the restart policy: one more than the largest `maxRestarts`.
 pub const FAILURES_MAX: usize = 101;
 
+/// The type of the condition that names the workers whose state has too few copies, and of the notices that say why.
+pub const UNDER_REPLICATED: &str = "UnderReplicated";
+/// The type of the condition, and of the notices, about workers that lack the memory or the room for the loss of another.
+pub const FAILOVER_AT_RISK: &str = "FailoverAtRisk";
+
 /// The observed state of the job.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]

@@ -183,6 +183,16 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.job_name }} has too few copies of its state"
           description: "A worker's state is on only {{ $value }} volume(s), fewer than spec.storage.copies asks for."
           runbook: The job's condition UnderReplicated names the worker; check for missing workers and full volumes.
+      - alert: TideraceFailoverAtRisk
+        expr: >-
+          max by (namespace, job_name, cause) (label_replace(tiderace_failover_at_risk, "job_name", "$1", "pod", "(.*)-[0-9]+")
+          unless on (namespace, pod) tiderace_job_state{state=~"Finished|Stopped"} == 1) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.job_name }} lacks the resources to lose a worker"
+          description: "After the loss of a worker, the job would wait for it or keep too few copies (cause: {{ $labels.cause }})."
+          runbook: The job's condition FailoverAtRisk names the worker; add memory or workers, or enlarge the volumes.
       - alert: TideraceRaftNoLeader
         # As above, it is quiet while all absent workers are loading their state.
         expr: >-

@@ -11,7 +11,7 @@ use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_engine::error::Code;
 use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
-use tiderace_runner::group::Group;
+use tiderace_runner::group::{Group, Shortage};
 use tiderace_views::{ViewState, ViewStatus};
 
 use crate::host::cluster_status::{cluster_status, vnodes};
@@ -114,6 +114,8 @@ metrics! {
     HOSTED_WORKERS = Gauge "tiderace_hosted_workers" [] "Lost workers whose cores this worker runs in their place.";
     COPIES_WANTED = Gauge "tiderace_copies_wanted" [] "On how many volumes each worker's state should be: `spec.storage.copies`, and at most the number of workers. Absent without copies.";
     STANDBY_SIZE = Gauge "tiderace_standby_state_bytes" [] "Memory with the state of other workers, which this one keeps loaded to take over quickly.";
+    STANDBY_LAG = Gauge "tiderace_standby_lag_checkpoints" ["worker"] "How many complete checkpoints that loaded state is behind; a takeover first reads their changes. Absent for state that is not loaded.";
+    FAILOVER_AT_RISK = Gauge "tiderace_failover_at_risk" ["cause"] "1 if this worker could not take over from a lost one for lack of `memory` or of room on its `volume`, or would then have no room for new `copies`.";
     COPIES = Gauge "tiderace_copies" [] "The fewest current copies of any worker's state, counting that of the worker that runs it. Absent without copies.";
     VNODES = Gauge "tiderace_worker_vnodes" [] "State partitions (vnodes) that this worker's cores own.";
     MOVING_VNODES = Gauge "tiderace_moving_vnodes" [] "The vnodes of the job that a rescale is moving to other workers; 0 once it has a checkpoint.";
@@ -405,6 +407,13 @@ fn checkpoints(page: &Page, host: &Host, interval: Duration, tally: &Tally) -> p
 fn raft(page: &Page, group: &Group, cores: usize) -> prometheus::Result<()> {
     let status = group.status();
     let state = group.state();
+    for (worker, lag) in group.standby_lag() {
+        page.set(STANDBY_LAG, &[&worker.to_string()], lag as f64)?;
+    }
+    for cause in Shortage::ALL.into_iter().filter(|_| group.has_failover()) {
+        page.set(FAILOVER_AT_RISK, &[cause.name()], f64::from(group.shortage() == Some(cause)))?;
+    }
+
     page.set_all(&[
         (WORKERS, group.workers as u64),
         (WORKERS_MISSING, status.peers.iter().filter(|peer| !peer.reachable).count() as u64),

@@ -2,7 +2,8 @@
 
 use std::time::UNIX_EPOCH;
 
-use tiderace_crds::admin::{ClusterStatus, PeerStatus};
+use tiderace_crds::admin::{ClusterStatus, Notice, PeerStatus};
+use tiderace_crds::{FAILOVER_AT_RISK, UNDER_REPLICATED};
 use tiderace_protocol::{Outcome, State, StopReason};
 use tiderace_runner::group::{self, Group};
 
@@ -40,6 +41,15 @@ pub(crate) fn cluster_status(group: &Group, cores: usize) -> ClusterStatus {
     reply.last_run_ended = state.last_outcome.as_ref().map(outcome_text);
     reply.workers = (0..group.workers).map(worker).collect();
     reply
+}
+
+/// What this worker lacks for a failover, and why the state that it runs has too few copies.
+pub(crate) fn shortages(group: &Group) -> Vec<Notice> {
+    let notice = |condition: &str, message| Notice { condition: condition.to_owned(), message };
+    let at_risk = group.shortage().map(|shortage| notice(FAILOVER_AT_RISK, shortage.message(group.ordinal)));
+    let running = group.taken_over().into_iter().chain([group.ordinal]);
+    let causes = running.filter_map(|worker| group.lack_of_room(worker));
+    causes.map(|cause| notice(UNDER_REPLICATED, cause)).chain(at_risk).collect()
 }
 
 fn outcome_text(outcome: &Outcome) -> String {

@@ -1,4 +1,4 @@
-//! Notices about sources and sinks, for the job's conditions. Each change is a write to the API server, so changes are
+//! Notices about sources, sinks and resources, for the job's conditions. Each change is a write to the API server, so changes are
 //! rate-limited here.
 
 use std::collections::BTreeMap;
@@ -37,6 +37,8 @@ pub(crate) struct Notices {
     pub unserved_views: Vec<String>,
     /// How the tables of a copied database have changed. It lasts until the end of the deploy epoch.
     pub changed_tables: Option<String>,
+    /// What the workers lack for their copies, or for a failover.
+    pub shortages: Vec<Notice>,
     /// How many current copies each worker's state has.
     copies: Vec<u32>,
     /// By who waits.
@@ -109,7 +111,8 @@ impl Notices {
         let unserved = self.unserved_views.iter().map(|message| (Notice::VIEW_NOT_SERVED, message.clone()));
         let tables = self.changed_tables.iter().map(|message| (Notice::TABLES_CHANGED, message.clone()));
         let all = held.chain(waits).chain(slots).chain(missing).chain(unserved).chain(tables);
-        let notices: Vec<_> = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
+        let all = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message });
+        let notices: Vec<_> = all.chain(self.shortages.iter().cloned()).collect();
 
         // Deleting a job relies on the reported slots, and a job may end soon after it has missed output; so neither is delayed.
         let is_urgent = |one: &&Notice| [Notice::REPLICATION_SLOT, Notice::OUTPUT_MISSING].contains(&one.condition.as_str());

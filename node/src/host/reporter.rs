@@ -13,7 +13,7 @@ use tracing::Span;
 use tracing::field::Empty;
 use tracing::span::EnteredSpan;
 
-use super::cluster_status::cluster_status;
+use super::cluster_status::{cluster_status, shortages};
 use super::{Host, lock, now_ms};
 use crate::job::connector_status::{self, Waits, gist};
 use crate::job::counters::without_state;
@@ -224,13 +224,19 @@ impl Events for Reporter<'_> {
             let workers = cluster_status(self.group, 1).workers;
             lock(&host.facts).notices.observe_copies(workers.iter().map(PeerStatus::copies).collect());
         }
+
+        let shortages = shortages(self.group);
+        lock(&host.facts).notices.shortages = shortages;
         host.observe(job, &mut self.run.refused);
 
         let for_secrets = || lock(&host.facts).retry.as_mut()?.end_for_new_secrets(&connectors);
         let for_memory =
             || pod_memory::filled_by_state(&job.progress().cores, machine::memory_held_bytes()?, self.run.available_bytes?);
         let end = (!host.is_asked_to_stop()).then(for_secrets).flatten();
-        end.or_else(|| for_memory().map(RunEnd::Failed)).or_else(|| host.end_for_views(self.group.ordinal, job))
+        let spill_or_fail = |error: Diagnostic| {
+            if self.group.start_spilling() { RunEnd::Interrupted(error.message) } else { RunEnd::Failed(error) }
+        };
+        end.or_else(|| for_memory().map(spill_or_fail)).or_else(|| host.end_for_views(self.group.ordinal, job))
     }
 
     fn settled(&mut self, run: &Run) {

@@ -118,6 +118,7 @@ impl Host {
             let mut cluster = cluster_status(group, facts.planned.as_ref().map_or(1, |planned| planned.cores));
             cluster.waiting_for = group.waiting_for().filter(|_| !self.has_ended());
             cluster.takeover_obstacle = group.takeover_obstacle().map(|why| self.redact(&why));
+            cluster.standby_lag = group.standby_lag().into_iter().map(|(worker, lag)| (worker.to_string(), lag)).collect();
             cluster.partitions = partitions;
             cluster.busy = facts.load.busy_share();
             cluster

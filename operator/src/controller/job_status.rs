@@ -4,6 +4,7 @@ use kube::ResourceExt;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tiderace_crds::FAILOVER_AT_RISK;
 use tiderace_crds::admin::Notice;
 use tiderace_crds::v1alpha1::{OperationKind, OrderStage, OutcomeKind, Phase, Step, StreamingJobStatus};
 
@@ -17,7 +18,7 @@ use crate::model::names;
 use crate::model::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 14] = [
+const CONDITIONS: [&str; 15] = [
     "Ready",
     "Stalled",
     "Reconciling",
@@ -26,6 +27,7 @@ const CONDITIONS: [&str; 14] = [
     "Warning",
     WORKER_MISSING,
     UNDER_REPLICATED,
+    FAILOVER_AT_RISK,
     STATE_DROPPED,
     SNAPSHOT_FAILING,
     Notice::WATERMARK_HELD,

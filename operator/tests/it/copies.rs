@@ -121,6 +121,22 @@ async fn missing_copies_are_named_and_hold_drains_back() {
 }
 
 #[tokio::test]
+async fn a_lack_of_room_is_named_before_and_after_a_copy_is_missing() {
+    let mut world = on_local_disks(3).await;
+    let notice = |condition: &str, message: &str| tiderace_crds::admin::Notice {
+        condition: condition.to_owned(),
+        message: message.to_owned(),
+    };
+    world.server.state().workers.notices = (vec![notice("FailoverAtRisk", "too little memory")], 1);
+    assert_eq!(until_reason(&mut world, "FailoverAtRisk", "InsufficientResources").await, "too little memory");
+
+    world.server.state().workers.notices = (vec![notice("UnderReplicated", "no room")], 2);
+    world.server.state().workers.lacks_copies = true;
+    assert!(until_reason(&mut world, "UnderReplicated", "SingleCopy").await.ends_with("; no room"));
+    assert_eq!(condition(&job(&world.server), "FailoverAtRisk"), Value::Null);
+}
+
+#[tokio::test]
 async fn a_worker_gets_a_new_volume_when_its_node_has_been_away_for_five_minutes() {
     let mut world = on_local_disks(3).await;
     let pods = pod_uids(&world.server);

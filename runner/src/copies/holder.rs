@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,10 @@ use tiderace_runtime::runtime::{CopyScope, Standbys};
 
 use super::claim::{self, Claimed, Own};
 use super::integrity::{LogLengths, examine};
-use super::link::{Link, Outcome, POLL_INTERVAL, Transport, Trouble};
+use super::link::{Link, NO_ROOM, Outcome, POLL_INTERVAL, Transport, Trouble};
 use super::message::{Batch, CONTENT_BYTES_MAX, CopyRecord, Operation, Position};
 use super::repair::{self, Repairs};
+use super::space::Tables;
 use super::store::unusable;
 use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint};
 use super::upload::Upload;
@@ -48,6 +49,8 @@ pub(super) struct Holder {
     pub owner: usize,
     generation: u64,
     layout: Layout,
+    /// The folder below the layout's root that runs write their checkpoints to.
+    checkpoints: OnceLock<PathBuf>,
     digests: Mutex<Digests>,
     lengths: LogLengths,
     /// `None` while a thread has it. Not a plain mutex, as a wait for it must end with the run.
@@ -108,6 +111,7 @@ impl Claim {
             owner,
             generation: record.generation,
             layout,
+            checkpoints: OnceLock::new(),
             digests: Mutex::new(digests),
             lengths: LogLengths::of(&copies.settings.folder_of(owner)),
             state: Mutex::new(Some(State {
@@ -132,6 +136,11 @@ impl Claim {
         Ok(Self { holder, repairer: repairer.thread().clone() })
     }
 
+    /// Names the folder whose next checkpoint the volume keeps room for.
+    pub fn set_checkpoints(&self, folder: &Path) {
+        self.holder.checkpoints.get_or_init(|| folder.to_owned());
+    }
+
     pub fn standbys(&self) -> Arc<dyn Standbys> {
         self.holder.clone()
     }
@@ -148,6 +157,7 @@ impl Drop for Claim {
         self.holder.is_over.store(true, Ordering::Release);
         self.holder.copies.end_use(self.holder.owner);
         self.holder.copies.set_wait(self.holder.owner, None);
+        self.holder.copies.forget_refusals(self.holder.owner, |_| true);
         self.repairer.unpark();
     }
 }
@@ -198,6 +208,13 @@ impl Holder {
             (path, (digest, inode))
         };
         Ok(View { position: listing.position, files: listing.files.into_iter().map(compare).collect() })
+    }
+
+    /// The tables in a worker's outdated copy that are gone here.
+    pub fn obsolete(&self, view: &View) -> Outcome<Vec<String>> {
+        let found = self.scan()?;
+        let is_table = |path: &&String| Kind::of(path) == Kind::Data && !self.layout.is_irreplaceable(path);
+        Ok(view.files.keys().filter(is_table).filter(|path| !found.contains_key(*path)).cloned().collect())
     }
 
     /// Stages the data files and full segments that a worker lacks, and returns their size. `pace` is told the size of each part.
@@ -307,6 +324,30 @@ impl Holder {
         Ok(())
     }
 
+    /// Has the workers that need the room remove their copies, once the record no longer names them.
+    pub fn release(&self, link: &Link<'_>, state: &mut State, workers: &[usize]) -> Outcome<()> {
+        for worker in workers {
+            state.remove(*worker, self.owner, NO_ROOM);
+            self.copies.note_refusal(self.owner, *worker);
+        }
+        self.record(link, state)?;
+
+        for worker in workers {
+            // The next check tries again.
+            let _kept = link.call(*worker, Operation::Discard, &[]);
+        }
+
+        Ok(())
+    }
+
+    /// Tells the volume's account how large the state is, and will be with the next checkpoint.
+    fn measure(&self) {
+        let bytes = self.copies.size_of(self.owner);
+        let next_bytes = self.checkpoints.get().map_or(0, |folder| Tables::of(folder).next_bytes);
+        self.copies.note_size(self.owner, bytes);
+        self.copies.expect(self.owner, self.generation, bytes + next_bytes);
+    }
+
     /// Calls `step` with each standby and its view, and whether that was just listed. Goes on without those that fail.
     fn for_each_standby(
         &self,
@@ -314,6 +355,7 @@ impl Holder {
         state: &mut State,
         mut step: impl FnMut(&mut State, (usize, &mut View), bool) -> Outcome<()>,
     ) -> Outcome<()> {
+        let mut full = Vec::new();
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
             let began = Instant::now();
             let mut may_repeat = true;
@@ -342,6 +384,7 @@ impl Holder {
                         continue;
                     }
                     Err(Trouble::Peer(reason)) => state.remove(worker, self.owner, &reason),
+                    Err(Trouble::Full) => full.push(worker),
                     Err(Trouble::InUse) => state.remove(worker, self.owner, "it still runs that worker itself"),
                     Err(trouble) => return Err(trouble),
                 }
@@ -350,7 +393,7 @@ impl Holder {
             }
         }
 
-        self.record(link, state)
+        self.release(link, state, &full)
     }
 
     fn copy_scope(&self, link: &Link<'_>, scope: CopyScope<'_>) -> Outcome<()> {
@@ -361,16 +404,21 @@ impl Holder {
             CopyScope::Metadata => (false, None),
         };
 
+        if has_data {
+            self.measure();
+        }
+
         // Tables take long, so they are staged while writes to logs go on.
         let mut staged = BTreeMap::<usize, Staged>::new();
         let mut failed = Vec::new();
         if matches!(scope, CopyScope::Data) {
+            self.copies.note_checkpoint(self.owner);
             let views = self.turn(link)?.standbys.clone();
             for (worker, view) in views.iter().filter_map(|(worker, view)| Some((*worker, view.as_ref()?))) {
                 let began = Instant::now();
                 match self.stage_data(link, worker, view, staged.entry(worker).or_default(), &|_| {}) {
                     Err(Trouble::Peer(reason)) if began.elapsed() >= QUICK_FAILURE => failed.push((worker, reason)),
-                    Ok(_) | Err(Trouble::Peer(_) | Trouble::InUse) => {}
+                    Ok(_) | Err(Trouble::Peer(_) | Trouble::InUse | Trouble::Full) => {}
                     Err(trouble) => return Err(trouble),
                 }
             }

@@ -19,6 +19,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
+/// The reason for [`Trouble::Full`], after the worker's name.
+pub(super) const NO_ROOM: &str = "its volume has too little room";
+
 /// Reaches the [`Copies`] of other workers.
 pub trait Transport: fmt::Debug + Send + Sync {
     /// Returns at once. The answer or an error must follow within a limited time.
@@ -45,6 +48,8 @@ pub(super) enum Trouble {
     Peer(String),
     /// The other worker still runs the owner itself.
     InUse,
+    /// The other worker has no room for a copy.
+    Full,
     /// A file has changed while it was read.
     Changed,
     /// This file is damaged here.
@@ -73,6 +78,7 @@ impl Trouble {
             Self::Damaged(file) => return damaged(&file),
             Self::Peer(reason) => reason,
             Self::InUse | Self::Superseded => "another process has taken over".to_owned(),
+            Self::Full => NO_ROOM.to_owned(),
             Self::Changed => "its files keep changing".to_owned(),
             Self::Cancelled => "it was stopped".to_owned(),
         };
@@ -124,6 +130,7 @@ impl Link<'_> {
         match answer.0 {
             Reply::Superseded => Err(Trouble::Superseded),
             Reply::InUse => Err(Trouble::InUse),
+            Reply::Full => Err(Trouble::Full),
             Reply::Failed(reason) if worker == self.ordinal() => {
                 Err(self.copies.failure().map_or(Trouble::Peer(reason), Trouble::Failed))
             }

@@ -51,6 +51,9 @@ pub(super) struct Standing {
     pub has_files: bool,
     /// It runs the owner.
     pub is_in_use: bool,
+    /// What it runs itself needs the room of this copy. Only a read tells.
+    #[serde(default)]
+    pub needs_room: bool,
     pub place: Place,
 }
 
@@ -87,6 +90,15 @@ pub(super) enum Operation {
     Put {
         chunks: Vec<Chunk>,
         batch: Option<Batch>,
+        /// The worker fetches the state to run it, so the files may take room that a copy may not.
+        #[serde(default)]
+        is_claim: bool,
+    },
+    /// Asks a worker that is not in the record whether it has room for a copy of up to `bytes`. If room is short, it removes the
+    /// `obsolete` files of its outdated copy, or all of them.
+    Admit {
+        bytes: u64,
+        obsolete: Vec<String>,
     },
     /// Writes the message's content into a log, whose length is then `bytes`.
     WriteLog {
@@ -136,6 +148,8 @@ pub(super) enum Reply {
     /// It has promised a later generation.
     Superseded,
     InUse,
+    /// Its volume has no room for the copy.
+    Full,
     Failed(String),
 }
 

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::holder::{Holder, REMOVAL_DELAY, Staged};
-use super::link::{Link, Outcome, Trouble};
+use super::link::{Link, NO_ROOM, Outcome, Trouble};
 use super::message::{Operation, Place};
 use super::register::Survey;
 
@@ -82,7 +82,8 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         // A worker that was away, or has a new volume, gets the record.
         let is_known = survey.answers.values().all(|standing| standing.record.as_ref() == Some(&state.record));
         state.is_recorded &= is_known;
-        holder.record(link, &mut state)?;
+        let full = survey.answers.iter().filter(|(_, standing)| standing.needs_room).map(|(worker, _)| *worker);
+        holder.release(link, &mut state, &Vec::from_iter(full))?;
         Vec::from_iter(state.standbys.keys().copied())
     };
 
@@ -91,10 +92,10 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
     }
 
     repairs.0.retain(|_, failed| failed.elapsed() < AVOID_TIME);
-    let candidates = survey
-        .answers
-        .iter()
-        .filter(|(worker, standing)| **worker != own && !standing.is_in_use && !repairs.0.contains_key(worker));
+    let is_avoided =
+        |worker: usize| repairs.0.contains_key(&worker) || holder.copies.has_refused_within(owner, worker, AVOID_TIME);
+    let candidates =
+        survey.answers.iter().filter(|(worker, standing)| **worker != own && !standing.is_in_use && !is_avoided(**worker));
     let candidates = candidates.map(|(worker, standing)| (*worker, &standing.place)).collect();
 
     let chosen = choose(owner, link.transport.workers(), &holder.copies.settings.place, candidates, count);
@@ -102,6 +103,14 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         let reason = match add(holder, link, worker) {
             Ok(()) => continue,
             Err(Trouble::InUse | Trouble::Changed) => return Ok(false),
+            Err(Trouble::Full) => {
+                if holder.copies.note_refusal(owner, worker) {
+                    tracing::warn!("cannot copy the state of worker {owner} to worker {worker}: {NO_ROOM}");
+                }
+                // It may have refused halfway. Otherwise the next check finds what is left.
+                let _kept = link.call(worker, Operation::Discard, &[]);
+                return Ok(false);
+            }
             Err(Trouble::Peer(reason)) => reason,
             Err(Trouble::Damaged(file)) => format!("{} is damaged", file.display()),
             Err(trouble) => return Err(trouble),
@@ -170,6 +179,9 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     link.call(worker, Operation::Unstage, &[])?;
 
     let view = holder.view_of(link, worker, false)?;
+    let peak_bytes = holder.copies.peak_bytes(holder.owner).max(holder.copies.size_of(holder.owner));
+    link.call(worker, Operation::Admit { bytes: peak_bytes, obsolete: holder.obsolete(&view)? }, &[])?;
+
     let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
     for _ in 0..PASSES_MAX {
         let added = holder.stage_data(link, worker, &view, &mut staged, &pace)?;
@@ -195,6 +207,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     holder.record(link, &mut state)?;
 
     let owner = holder.owner;
+    holder.copies.forget_refusals(owner, |other| other == worker);
     let elapsed_ms = began.elapsed().as_millis() as u64;
     tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {owner}");
     Ok(())

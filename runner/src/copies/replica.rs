@@ -18,7 +18,7 @@ use super::message::{Batch, CONTENT_BYTES_MAX, Chunk, Listing, Position};
 use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint, if_found};
 
 const INDEX_FILE: &str = "index.json";
-const STAGING_FOLDER: &str = "staged";
+pub(super) const STAGING_FOLDER: &str = "staged";
 /// A staged file is synced whenever it has grown by this much, so that no request waits for all of it.
 const UNSYNCED_BYTES_MAX: u64 = 32 << 20;
 
@@ -80,8 +80,18 @@ impl Replica {
         self.index.position.is_some() || !self.index.digests.0.is_empty() || self.has_staged
     }
 
+    /// Has the copy count as having files, as they are about to be staged.
+    pub fn expect_files(&mut self) {
+        self.has_staged = true;
+    }
+
     pub fn digests(&self) -> &Digests {
         &self.index.digests
+    }
+
+    /// The size of its files when they were last listed or changed by a batch.
+    pub fn bytes(&self) -> u64 {
+        self.index.digests.0.values().map(|(_, digest)| digest.bytes).sum()
     }
 
     /// Records that this worker runs the owner, and how far its standbys are.

@@ -6,6 +6,7 @@
 //!                      lengths/       up to where each log was written
 //!                      staged/        files that are arriving
 //!                      volume/        the copy. That of its own state is where the worker has it anyway
+//! FOLDER/reserve                      space for a start on a full volume
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,8 +24,10 @@ use tiderace_cluster::CopyStore;
 use tiderace_protocol::WORKERS_MAX;
 
 use super::integrity::examine;
-use super::message::{self, CopyRecord, Operation, Place, Position, Reply, Request, Standing};
+use super::link::NO_ROOM;
+use super::message::{self, Batch, CopyRecord, Operation, Place, Position, Reply, Request, Standing};
 use super::replica::{Error, Replica, read_checked, write_checked};
+use super::room::Room;
 use super::tree::{Digest, Digests, Kind, Layout, if_found};
 
 const RECORD_FILE: &str = "record.json";
@@ -50,6 +53,11 @@ impl Settings {
     pub fn folder_of(&self, owner: usize) -> PathBuf {
         self.folder.join(format!("worker-{owner}"))
     }
+
+    /// Where the files of `owner` are on this volume.
+    pub(super) fn layout_of(&self, owner: usize) -> Layout {
+        if owner == self.ordinal { self.layout.clone() } else { self.layout.at(self.folder_of(owner).join("volume")) }
+    }
 }
 
 /// One worker's share of the copies.
@@ -59,6 +67,7 @@ pub struct Copies {
     /// The job asks for copies, even if it has too few workers for any.
     pub(super) is_asked_for: bool,
     slots: Vec<Slot>,
+    pub(super) room: Room,
     /// Numbers the files that this process stages anywhere.
     staged: AtomicU64,
     /// By owner: what it waits for, and since when it waits.
@@ -89,19 +98,26 @@ impl Copies {
     pub fn open(mut settings: Settings) -> Result<Arc<Self>> {
         let is_asked_for = settings.wanted > 1;
         settings.wanted = settings.wanted.clamp(1, settings.workers);
+        let room = Room::open(&settings);
 
         let open = |owner: usize| {
             let folder = settings.folder_of(owner);
-            let root = if owner == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
-            let replica = Replica::open(folder.clone(), settings.layout.at(root))?;
+            let replica = Replica::open(folder.clone(), settings.layout_of(owner))?;
             let Stored { promised, record } = read_checked(&folder, RECORD_FILE)?.unwrap_or_default();
             let standing = Mutex::new(Standing { promised, record, place: settings.place.clone(), ..Standing::default() });
             Ok(Slot { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
         };
 
         let slots = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
-        let this =
-            Self { settings, is_asked_for, slots, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
+        let this = Self {
+            settings,
+            is_asked_for,
+            slots,
+            room,
+            staged: AtomicU64::new(0),
+            waits: Mutex::default(),
+            failure: OnceLock::new(),
+        };
         this.verify();
 
         // A start reads these before it claims the state.
@@ -279,8 +295,13 @@ impl Copies {
         let at = request.owner;
         let generation = request.generation;
         let slot = &self.slots[at];
+        let is_own = at == self.settings.ordinal;
         match &request.operation {
-            Operation::Read => return Ok(Reply::Standing(self.standing(at))),
+            Operation::Read => {
+                let mut standing = self.standing(at);
+                standing.needs_room = standing.has_files && !standing.is_in_use && !is_own && !self.has_room(0);
+                return Ok(Reply::Standing(standing));
+            }
             Operation::Write { record, enrolls } => return slot.record(generation, Some((record, *enrolls))),
             Operation::Promise if matches!(slot.record(generation, None)?, Reply::Superseded) => return Ok(Reply::Superseded),
             _ => {}
@@ -302,16 +323,32 @@ impl Copies {
                 slot.show(&replica);
                 return listing.map(Reply::Listing);
             }
-            Operation::Put { chunks, batch } => {
+            Operation::Put { chunks, batch, is_claim } => {
+                let bytes = content.len() as u64;
+                let will_run = is_own || *is_claim;
+                let fits = if will_run { self.can_write(at, generation, bytes) } else { self.has_room(bytes) };
+                if !fits {
+                    replica.unstage();
+                    slot.show(&replica);
+                    return Ok(if will_run { Reply::Failed(NO_ROOM.to_owned()) } else { Reply::Full });
+                }
+
                 replica.stage(generation, chunks, content)?;
-                batch.iter().try_for_each(|batch| replica.commit(generation, batch))
+                let committed = batch.iter().try_for_each(|batch| replica.commit(generation, batch));
+                self.note_size(at, replica.bytes());
+                committed
+            }
+            Operation::Admit { bytes, obsolete } => {
+                let reply = self.admit(request, &mut replica, *bytes, obsolete);
+                slot.show(&replica);
+                return reply;
             }
             Operation::WriteLog { base, path, offset, bytes } => replica.write_log(*base, path, *offset, *bytes, content),
             Operation::Unstage => {
                 replica.unstage();
                 Ok(())
             }
-            Operation::Discard if at != self.settings.ordinal => replica.discard().map_err(Error::Fatal),
+            Operation::Discard if !is_own => replica.discard().map_err(Error::Fatal),
             Operation::Discard | Operation::Read | Operation::Write { .. } | Operation::Fetch { .. } => Ok(()),
         };
 
@@ -319,6 +356,28 @@ impl Copies {
         done.map(
             |()| if matches!(request.operation, Operation::Promise) { Reply::Standing(self.standing(at)) } else { Reply::Done },
         )
+    }
+
+    /// See [`Operation::Admit`]. A worker always takes its own state.
+    fn admit(&self, request: &Request, replica: &mut Replica, bytes: u64, obsolete: &[String]) -> Result<Reply, Error> {
+        let Request { owner, generation, .. } = *request;
+        if !obsolete.is_empty() && !self.has_room_for_copy(owner, bytes.saturating_add(self.size_of(owner))) {
+            replica.commit(generation, &Batch { base: replica.position(), removals: obsolete.to_vec(), ..Batch::default() })?;
+        }
+
+        if owner == self.settings.ordinal {
+            self.expect(owner, generation, bytes);
+        } else if !self.has_room_for_copy(owner, bytes) {
+            if replica.has_files() {
+                replica.discard().map_err(Error::Fatal)?;
+            }
+            return Ok(Reply::Full);
+        }
+
+        // It counts from now on, so that no other copy is promised the same room.
+        replica.expect_files();
+        self.note_size(owner, bytes);
+        Ok(Reply::Done)
     }
 
     fn change<T>(&self, owner: usize, change: impl FnOnce(&mut Replica) -> io::Result<T>) -> Result<T> {

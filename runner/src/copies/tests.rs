@@ -435,6 +435,104 @@ fn a_worker_that_returns_gets_only_what_it_lacks_and_the_spare_copy_goes() {
     assert!(eventually(|| job.read(2, 0, TABLES).is_none()));
 }
 
+/// A volume with room for this many states of [`Job::running`], and for half of another.
+fn room_for(states: u64) -> u64 {
+    (2 * states + 1) * LARGE_BYTES as u64 / 2
+}
+
+#[test]
+fn a_repair_leaves_out_a_copy_that_does_not_fit_until_there_is_room() {
+    let (job, claim) = Job::running(3, 2);
+    job.write(2, 2, TABLES, &vec![2; LARGE_BYTES]);
+    job.copies(2).set_capacity(room_for(1));
+    job.network.bytes.store(0, Ordering::Relaxed);
+    job.cut_off(&[1]);
+    append(&job, 0, &claim, 0, b"only on 0").unwrap();
+
+    assert!(eventually(|| job.copies(0).workers_without_room(0) == [2]));
+    assert!(job.copies(0).standbys(0).is_empty() && job.network.bytes.load(Ordering::Relaxed) < LARGE_BYTES / 10);
+
+    job.copies(2).set_capacity(room_for(2));
+    job.copies(0).forget_refusals(0, |_| true);
+    job.expect_standbys(0, &[2]);
+}
+
+#[test]
+fn a_copy_makes_room_for_the_next_checkpoint_of_its_standby() {
+    for is_idle in [false, true] {
+        let (job, claim) = Job::running(3, 2);
+        job.copies(1).set_capacity(room_for(1));
+        copy(&claim, CopyScope::Start(&|| true)).unwrap();
+        job.expect_standbys(0, &[1]);
+
+        job.copies(1).expect(1, 0, LARGE_BYTES as u64);
+        if !is_idle {
+            job.write(0, 0, MANIFEST, b"second");
+            copy(&claim, CopyScope::Metadata).unwrap();
+            assert!(job.read(1, 0, TABLES).is_none(), "it is gone before the checkpoint is stored");
+        }
+
+        assert!(eventually(|| job.read(1, 0, TABLES).is_none()));
+        job.expect_standbys(0, &[2]);
+    }
+}
+
+#[test]
+fn a_copy_stays_until_the_record_no_longer_names_it() {
+    let (job, claim) = Job::running(5, 2);
+    job.cut_off(&[2, 3, 4]);
+    job.copies(1).set_capacity(room_for(0));
+    job.write(0, 0, MANIFEST, b"second");
+
+    let copies = job.copies(0);
+    let waits = || copies.waiting_for().is_some();
+    assert_eq!(claim.standbys().copy(CopyScope::Metadata, &waits).unwrap_err().code, Code::RunInterrupted);
+    assert_eq!(job.read(1, 0, MANIFEST).unwrap(), b"first");
+    assert!(job.copies(1).standing(0).position.is_some());
+}
+
+#[test]
+fn a_worker_that_returns_to_a_small_volume_removes_its_outdated_tables_first() {
+    let (job, claim) = Job::running(3, 2);
+    drop(claim);
+    job.cut_off(&[0]);
+    let heir = job.run(1, 0).unwrap();
+    job.write(1, 0, &TABLES.replace("shard-1", "shard-2"), &vec![2; LARGE_BYTES]);
+    fs::remove_file(job.file(1, 0, TABLES)).unwrap();
+    copy(&heir, CopyScope::Commit(&|| true)).unwrap();
+
+    job.copies(0).set_capacity(room_for(1));
+    job.cut_off(&[]);
+    assert!(eventually(|| job.copies(1).standbys(0).contains(&0)));
+}
+
+#[test]
+fn a_copy_must_fit_beside_the_largest_recent_size_of_the_standby() {
+    let (job, claim) = Job::running(3, 2);
+    let copies = job.copies(0);
+    copies.set_capacity(room_for(2));
+    copies.note_size(0, 2 * LARGE_BYTES as u64);
+
+    let fits_after_checkpoints = |count| {
+        for _ in 0..count {
+            copy(&claim, CopyScope::Data).unwrap();
+        }
+        copies.has_room_for_copy(2, LARGE_BYTES as u64)
+    };
+    assert_eq!([0, 16, 16].map(fits_after_checkpoints), [false, false, true]);
+}
+
+#[test]
+fn a_takeover_that_spills_gets_the_room_before_a_copy() {
+    let job = Job::new(3, 2);
+    let copies = job.copies(0);
+    copies.set_capacity(room_for(1));
+    assert!(copies.has_room_for_copy(1, LARGE_BYTES as u64));
+
+    copies.expect_spill(Some((job.volume(0).join(".spill"), LARGE_BYTES as u64)));
+    assert!(!copies.has_room_for_copy(1, LARGE_BYTES as u64));
+}
+
 #[test]
 fn files_leave_a_copy_only_while_the_volume_is_whole() {
     let (job, claim) = Job::running(3, 2);
@@ -571,7 +669,7 @@ fn paths_outside_a_copy_and_broken_messages_are_refused() {
     let is_refused = |message: &[u8]| matches!(message::decode(&copies.answer(message)).unwrap().0, Reply::Failed(_));
     let put = |path: &str| {
         let batch = Batch { puts: BTreeMap::from([(path.to_owned(), (0, Digest { bytes: 1, xxh3: 0 }))]), ..Batch::default() };
-        message(Operation::Put { chunks: vec![Chunk { file: 0, offset: 0, bytes: 1 }], batch: Some(batch) })
+        message(Operation::Put { chunks: vec![Chunk { file: 0, offset: 0, bytes: 1 }], batch: Some(batch), is_claim: false })
     };
     job.write(0, 0, "owner.json", b"private");
 

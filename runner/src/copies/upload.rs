@@ -61,6 +61,7 @@ impl<'a> Upload<'a> {
     fn put(&mut self, batch: Option<Batch>) -> Outcome<()> {
         let chunks = std::mem::take(&mut self.chunks);
         let content = std::mem::take(&mut self.content);
-        self.link.call(self.worker, Operation::Put { chunks, batch }, &content).map(drop)
+        let is_claim = self.worker == self.link.ordinal();
+        self.link.call(self.worker, Operation::Put { chunks, batch, is_claim }, &content).map(drop)
     }
 }

@@ -15,6 +15,8 @@ const OWNER_WEIGHT: usize = 3;
 pub struct Absent {
     /// Those that own no vnodes, and so need little memory.
     idle: Mutex<BTreeSet<usize>>,
+    /// How many own no vnodes, whatever memory they turn out to need.
+    count: usize,
     /// By worker, until a checkpoint makes them unnecessary.
     buckets: Mutex<BTreeMap<usize, PreparedBucket>>,
 }
@@ -36,7 +38,16 @@ impl std::fmt::Debug for PreparedBucket {
 
 impl Absent {
     pub fn new(idle: &[usize], buckets: BTreeMap<usize, PreparedBucket>) -> Self {
-        Self { idle: Mutex::new(idle.iter().copied().collect()), buckets: Mutex::new(buckets) }
+        Self { idle: Mutex::new(idle.iter().copied().collect()), count: idle.len(), buckets: Mutex::new(buckets) }
+    }
+
+    /// The number of workers whose vnodes the others share.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn is_idle(&self, worker: usize) -> bool {
+        lock(&self.idle).contains(&worker)
     }
 
     /// The part of `bytes` for one of the `workers` in a process.

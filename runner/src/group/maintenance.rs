@@ -27,6 +27,7 @@ pub(super) fn run(group: &Group, copies: &Copies, end: &Receiver<()>) {
         }
 
         copies.verify();
+        copies.keep_reserve();
         if scrubbed.elapsed() >= SCRUB_INTERVAL {
             let verified = Cell::new(Instant::now());
             copies.scrub(&|time| {

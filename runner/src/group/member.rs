@@ -73,6 +73,7 @@ impl Runner<'_> {
 
         if let Some(failover) = failover {
             standby::prepare(group, failover);
+            group.prepare_spill(failover.work, &self.options);
         }
 
         let ended = thread::scope(|scope| {
@@ -176,6 +177,8 @@ pub(super) struct LeaseHolder<'a> {
     claim: Option<(LeaseId, Claim)>,
     /// A run under this lease could not read those files.
     suspected: Option<LeaseId>,
+    /// The current run spills only because of a lost worker.
+    spills: bool,
 }
 
 impl<'a> LeaseHolder<'a> {
@@ -196,6 +199,7 @@ impl<'a> LeaseHolder<'a> {
             overwrites: 0,
             claim: None,
             suspected: None,
+            spills: false,
         }
     }
 
@@ -256,6 +260,29 @@ impl<'a> LeaseHolder<'a> {
 
         Ok(self.claim.is_some())
     }
+
+    /// If a run has failed because of a lost worker's state, gives the next one more memory, has it spill, or at last gives that
+    /// worker up. Returns whether it has done any of those.
+    fn handle_lack_of_memory(&self, error: &Diagnostic) -> bool {
+        let group = self.member.group;
+        let is_exceeded = error.code == Code::MemoryExceeded;
+        // A share may also be below the minimum for a state directory.
+        let is_share_small = is_exceeded || error.code == Code::InvalidConfig;
+        let runs_several = self.joined_with.numbers.len() > 1;
+
+        if runs_several && is_share_small && group.absent.raise_share(self.ordinal) {
+            return true;
+        }
+        if is_exceeded && !self.spills && group.start_spilling() {
+            return true;
+        }
+
+        let declines = runs_several && (is_share_small || self.spills && error.code == Code::StateUnavailable);
+        if declines {
+            group.pause_takeovers(error);
+        }
+        declines
+    }
 }
 
 impl Membership for LeaseHolder<'_> {
@@ -291,7 +318,15 @@ impl Membership for LeaseHolder<'_> {
         let mut options = runner.options.clone();
         let workers = self.joined_with.numbers.keys().copied();
         options.pin &= workers.len() == 1;
-        options.memory_bytes = member.group.absent.share(member.state_bytes(&options, &self.joined_with), ordinal, workers);
+        let budget_bytes = member.state_bytes(&options, &self.joined_with);
+        options.memory_bytes = member.group.absent.share(budget_bytes, ordinal, workers);
+
+        let spill = member.group.spill_directory(&self.joined_with, budget_bytes);
+        self.spills = spill.is_some();
+        options.state_directory = options.state_directory.or(spill);
+        if let Some(((_, claim), checkpoints)) = self.claim.as_ref().zip(options.checkpoints.as_ref()) {
+            claim.set_checkpoints(&checkpoints.directory);
+        }
 
         let run =
             (!runner.stop.is_requested()).then(|| runner::start(Arc::new(plan), options, Some(worker), events)).transpose()?;
@@ -347,13 +382,7 @@ impl Membership for LeaseHolder<'_> {
         RunEnd::Interrupted(match end {
             // The next run reports a failure of the node, unless it can be renewed.
             RunEnd::Failed(_) if !is_held => format!("this process no longer runs worker {ordinal}"),
-            // Its share of the memory is too small for its state, or below the minimum for a state directory.
-            RunEnd::Failed(error)
-                if matches!(error.code, Code::MemoryExceeded | Code::InvalidConfig) && before.numbers.len() > 1 =>
-            {
-                if !group.absent.raise_share(ordinal) {
-                    group.pause_takeovers(&error);
-                }
+            RunEnd::Failed(error) if self.handle_lack_of_memory(&error) => {
                 "the state of several workers does not fit into the memory of one".to_owned()
             }
             RunEnd::Failed(error)

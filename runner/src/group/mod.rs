@@ -2,12 +2,14 @@
 
 mod absent;
 mod certificates;
+mod forecast;
 mod leases;
 mod maintenance;
 mod member;
 mod output_folders;
 mod preload;
 mod self_check;
+mod spill;
 mod standby;
 
 use std::collections::BTreeMap;
@@ -25,9 +27,11 @@ use tiderace_runtime::runtime::{Job, WarmState};
 
 pub use self::absent::{Absent, PreparedBucket};
 pub use self::certificates::Pem;
+pub use self::forecast::Shortage;
 use self::leases::Takeovers;
 pub use self::member::{Failover, Member};
 pub use self::output_folders::OutputFolders;
+use self::spill::Spill;
 use crate::copies::{Copies, Transport};
 use crate::runner::IDLE_POLL_INTERVAL;
 use crate::{RunEnd, workers_text};
@@ -72,6 +76,10 @@ pub struct Group {
     /// The checkpoint folders of the lost workers that this process runs.
     volumes: Mutex<BTreeMap<usize, PathBuf>>,
     absent: Absent,
+    spill: Mutex<Spill>,
+    shortage: Mutex<Option<Shortage>>,
+    /// The checkpoint that is loaded of each worker that this one stands by for.
+    preloaded: Mutex<BTreeMap<usize, u64>>,
     /// The last entry of the log that a pause has seen, and since when.
     seen: Mutex<(u64, Instant)>,
     pub ordinal: usize,
@@ -125,6 +133,9 @@ impl Group {
             ends_preloads: Arc::default(),
             volumes: Mutex::default(),
             absent: Absent::default(),
+            spill: Mutex::default(),
+            shortage: Mutex::default(),
+            preloaded: Mutex::default(),
             seen: Mutex::new((0, Instant::now())),
             ordinal,
             workers,
@@ -167,7 +178,20 @@ impl Group {
         self.warm.used_bytes(|worker| !running.contains_key(&worker))
     }
 
-    /// What a user should know of a worker that this process runs: that it was taken over, and that it has too few copies.
+    /// For each worker whose state this one keeps loaded as a standby, how many complete checkpoints that state is behind.
+    pub fn standby_lag(&self) -> BTreeMap<usize, u64> {
+        let complete = self.state().complete;
+        lock(&self.preloaded).iter().map(|(worker, version)| (*worker, complete.saturating_sub(*version))).collect()
+    }
+
+    /// Why the state of a worker that this process runs has too few copies, if that is for lack of room.
+    pub fn lack_of_room(&self, worker: usize) -> Option<String> {
+        let copies = self.copies().filter(|copies| copies.standbys(worker).len() + 1 < copies.wanted())?;
+        let full = Some(copies.workers_without_room(worker)).filter(|full| !full.is_empty())?;
+        Some(format!("there is no room for the state of worker {worker} on {}: enlarge the volumes", workers_text(&full)))
+    }
+
+    /// What a user should know of a worker that this process runs: that it was taken over, and what it lacks.
     pub fn warnings(&self, worker: usize) -> Vec<String> {
         let moved = (worker != self.ordinal).then(|| format!("worker {} does the work of worker {worker}", self.ordinal));
         let counts = self.copies().map(|copies| (copies.standbys(worker).len() + 1, copies.wanted()));
@@ -175,6 +199,8 @@ impl Group {
         moved
             .into_iter()
             .chain(short.map(|(count, wanted)| format!("the state of worker {worker} has {count} of {wanted} copies")))
+            .chain(self.lack_of_room(worker))
+            .chain(self.shortage().filter(|_| worker == self.ordinal).map(|shortage| shortage.message(worker)))
             .collect()
     }
 

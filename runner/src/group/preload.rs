@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use tiderace_base::sync::lock;
 use tiderace_runtime::runtime::RunOptions;
 
-use super::{Group, Member};
+use super::{Group, Member, forecast};
 
 /// How often it looks for a new checkpoint, and checks that the memory suffices.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it checks that a takeover would fit.
+const FORECAST_INTERVAL: Duration = Duration::from_secs(2);
 /// After loading, it rests this many times as long. So it skips checkpoints rather than take more than 5 % of a CPU.
 const REST_FACTOR: u32 = 19;
 /// A rest ends once this worker's cores have had nothing to do for this many times as long as the loading took.
@@ -28,13 +30,22 @@ pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>)
     let mut loaded = (0, 0, Vec::new());
     let mut has_run = false;
     let mut rest = Rest { until: Instant::now(), idle: Duration::ZERO };
+    let mut forecast_at = Instant::now();
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // A claim changes the record after the lease, so in this order a worker that is being taken over is in one of the two.
         let mut followed = Vec::from_iter((0..group.workers).filter(|worker| group.has_copy_of(*worker)));
         let running = Vec::from_iter(group.leases().numbers.into_keys());
-        followed.retain(|worker| !running.contains(worker));
+        // A takeover that spills has all the memory.
+        let has_spilled = group.has_spilled();
+        followed.retain(|worker| !running.contains(worker) && !has_spilled);
         group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
+        lock(&group.preloaded).retain(|worker, _| followed.contains(worker) && group.state_bytes_of(*worker) > 0);
         let state = group.state();
+        if has_run && state.started_us.is_some() && forecast_at.elapsed() >= FORECAST_INTERVAL {
+            forecast::update(member, options);
+            forecast_at = Instant::now();
+        }
+
         let began = Instant::now();
 
         // Until then, it is unknown how much memory this worker's own state needs, and the copies may be those before a rescale.
@@ -66,9 +77,12 @@ pub(super) fn load(member: &Member<'_>, options: &RunOptions, worker: usize) {
     let group = member.group;
     let (Some(copies), Some(checkpoints)) = (group.copies(), &options.checkpoints) else { return };
     let options = RunOptions { memory_bytes: member.state_bytes(options, &group.leases()), ..options.clone() };
-    // Its holder may remove files meanwhile, and damage is for the scrub to find.
-    if let Err(error) = group.warm.follow(worker, &copies.path_of(worker, &checkpoints.directory), &options, &group.ends_preloads)
-    {
-        tracing::debug!("cannot load the state of worker {worker} now: {}", error.message);
+    // The copy has every complete checkpoint.
+    let complete = group.state().complete;
+    match group.warm.follow(worker, &copies.path_of(worker, &checkpoints.directory), &options, &group.ends_preloads) {
+        Ok(()) if group.state_bytes_of(worker) > 0 => _ = lock(&group.preloaded).insert(worker, complete),
+        Ok(()) => {}
+        // Its holder may remove files meanwhile, and damage is for the scrub to find.
+        Err(error) => tracing::debug!("cannot load the state of worker {worker} now: {}", error.message),
     }
 }

@@ -1,6 +1,7 @@
 //! Turns the worker's reports about its sources and sinks into conditions and events.
 
 use jiff::Timestamp;
+use tiderace_crds::FAILOVER_AT_RISK;
 use tiderace_crds::admin::{Notice, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::{Operation, Step};
 
@@ -19,6 +20,7 @@ impl Pass<'_> {
             (Notice::WATERMARK_HELD, "SilentSplit", is_unknown),
             (Notice::CONNECTOR_WAITING, "ServerAway", is_unknown),
             (Notice::VIEW_NOT_SERVED, "ViewUnavailable", is_unknown),
+            (FAILOVER_AT_RISK, "InsufficientResources", is_unknown),
             // A slot outlives its worker, and only the status remembers it for the deletion.
             (Notice::REPLICATION_SLOT, if runs || is_unknown { "InUse" } else { "NotRead" }, !runs),
         ];

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use tiderace_crds::UNDER_REPLICATED;
 use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_crds::v1alpha1::{Discarded, WorkersStatus};
 
@@ -10,9 +11,7 @@ use super::{Event, Pass, PodFacts, REQUEUE_MS, Reason, StateAction};
 use crate::model::conditions::{Wanted, find};
 use crate::model::names;
 
-/// The type of the condition that names the workers whose state has too few copies.
-pub(crate) const UNDER_REPLICATED: &str = "UnderReplicated";
-/// Its reason while the loss of one more volume would lose state.
+/// The reason of [`UNDER_REPLICATED`] while the loss of one more volume would lose state.
 pub(crate) const SINGLE_COPY: &str = "SingleCopy";
 /// Its reason otherwise.
 const FEWER_COPIES: &str = "FewerCopies";
@@ -83,7 +82,12 @@ impl Pass<'_> {
             return None;
         }
 
-        let message = format!("each worker's state should have {} copies, but that of {}", view.copies, short.join(", "));
+        let mut message = format!("each worker's state should have {} copies, but that of {}", view.copies, short.join(", "));
+        let notices = self.reported.iter().flat_map(|reported| &reported.notices);
+        for cause in notices.filter(|notice| notice.condition == UNDER_REPLICATED) {
+            message = format!("{message}; {}", cause.message);
+        }
+
         let condition = wanted(view.fewest_copies() <= Some(1), message.clone());
         if before.is_none() {
             self.events.push(Event { is_warning: true, reason: UNDER_REPLICATED, message });

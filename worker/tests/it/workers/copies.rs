@@ -115,6 +115,7 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
     pods.terminate_all();
     start_and_read(&mut pods);
     pods.await_metric(2, "tiderace_standby_state_bytes", |bytes| bytes > 10_000.0);
+    pods.await_status(2, |status| status["cluster"]["standbyLag"] == json!({"1": 0}));
 
     let await_unread = |pods: &Pods, worker: usize, cores: usize| {
         until("cores to resume without reading their checkpoint", || {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::copies::await_copies;
 use super::failover::{await_takeover, lose_with_volume, order};
-use super::in_place::{annotate, logged, rescale};
+use super::in_place::{annotate, logged, rescale, rescale_without};
 use super::pods::Pods;
 use super::{FAST_CHECKPOINTS, holds, lines, until};
 
@@ -20,17 +20,17 @@ struct Counts {
 }
 
 impl Counts {
-    fn start() -> Self {
-        let mut pods = Pods::new(4);
+    fn start(settings: &str, spares: usize) -> Self {
+        let mut pods = Pods::new(3 + spares);
         let root = pods.root().display().to_string();
         std::fs::create_dir(pods.root().join("in")).unwrap();
         pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
-        pods.donors = 1;
+        pods.donors = spares;
         order(&mut pods, json!({"id": "first", "hasVolume": true}));
         annotate(&mut pods, "");
 
         pods.set_job(&format!(
-            "{FAST_CHECKPOINTS} SET 'engine.memory' = '16 MiB'; SET 'state.directory' = 'state';
+            "{FAST_CHECKPOINTS} {settings}
              CREATE TABLE ids (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '2000',
                'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{KEYS}');
              CREATE TABLE more (id BIGINT) WITH (connector = 'filesystem', path = '{root}/in', format = 'csv',
@@ -79,7 +79,7 @@ impl Counts {
 
 #[test]
 fn state_on_disk_stays_loaded_through_a_failover_and_a_rescale() {
-    let mut job = Counts::start();
+    let mut job = Counts::start("SET 'engine.memory' = '16 MiB'; SET 'state.directory' = 'state';", 1);
     job.check();
     await_copies(&job.pods, 0);
     job.check();
@@ -102,4 +102,25 @@ fn state_on_disk_stays_loaded_through_a_failover_and_a_rescale() {
     job.check();
     job.await_warm(0, before + 1);
     assert!(!logged(&job.pods, 3, "merging vnodes that are already loaded", "core").is_empty());
+}
+
+#[test]
+fn survivors_spill_while_the_state_of_a_lost_worker_exceeds_their_memory() {
+    // Each worker's state takes about 70 % of that.
+    let mut job = Counts::start("SET 'engine.memory' = '22 MiB';", 0);
+    let spills = |pods: &Pods, worker| std::fs::read_dir(pods.path(worker, "work/.spill")).is_ok_and(|all| all.count() > 0);
+    job.check();
+    await_copies(&job.pods, 0);
+    job.pods.await_metric(2, r#"tiderace_state_bytes{core="0"}"#, |bytes| bytes > 15e6);
+    job.check();
+
+    lose_with_volume(&mut job.pods, 1);
+    assert_eq!(await_takeover(&job.pods, 1), 2);
+    job.check();
+    assert!(spills(&job.pods, 2) && !spills(&job.pods, 0));
+
+    rescale_without(&mut job.pods, 3, &json!([{"ordinal": 1, "hostedBy": 2}]));
+    job.check();
+    until("worker 0 to spill its share", || holds(spills(&job.pods, 0), ()));
+    job.check();
 }
