@@ -156,6 +156,15 @@ pub trait TwoPhaseCommit {
     /// Must be idempotent. Runs on a thread off the data path. Checkpoints continue while it blocks, and the next call then has the parts
     /// of all of them. After a crash the last two calls may be repeated, in order and with the same arguments.
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()>;
+    /// Called at a start, before [`Self::commit`] is repeated for parts of an earlier run. `true`: that call comes while rows flow
+    /// instead, so that a target that is down doesn't hold up the start, and [`Self::remove_uncommitted`] must keep the parts.
+    ///
+    /// Answer `true` only if no commit of `version` has returned, and then also for later parts. Those may be merged into the next
+    /// checkpoint, as their commit has never begun.
+    #[doc(hidden)]
+    fn defers_commit(&self, _version: u64, _pieces: &[String]) -> Result<bool> {
+        Ok(false)
+    }
     /// Called after a crash, before writers are opened and after all sinks have committed the checkpoint's parts: removes everything else
     /// that earlier runs of the job have prepared. Other sinks of the job may write to the same place.
     fn remove_uncommitted(&self) -> Result<()>;

@@ -241,35 +241,55 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Publishes what earlier runs and revisions have committed but not published.
-    pub(crate) fn publish_leftovers(&self) -> Result<()> {
+    /// Publishes what earlier runs and revisions have committed but not published. If rows will flow, it only queues that for the
+    /// sinks that allow it.
+    pub(crate) fn publish_leftovers(&self, will_run: bool) -> Result<()> {
         let tables = &self.publisher.tables;
-        let worker = self.directory.placement.worker;
         if let Some(found) = self.directory.found.as_ref().filter(|_| !self.directory.is_published) {
-            // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
-            let mut part = found.parts[worker].clone();
-            let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
-            for pieces in lists {
-                pieces.retain(|(node, _)| !self.begins_resync(node));
-            }
-
-            if let Some(sending) = &part.sending {
-                tables.commit(&tables.batch(sending.version, found.time_us, &sending.pieces), |_| {})?;
-                self.on_mirror(|mirror| mirror.persist())?;
-            }
-
-            let batch = self.batch_of(found, &part)?;
-            tables.commit(&batch, |_| {})?;
-            // Until the next checkpoint the request may be withdrawn.
-            self.published(&batch, part == found.parts[worker])?;
+            self.publish_found(found, will_run)?;
         }
 
-        let replaced = tables.0.iter().filter(|(name, _)| worker == 0 && self.begins_resync(name));
+        let replaced = tables.0.iter().filter(|(name, _)| self.directory.placement.worker == 0 && self.begins_resync(name));
         for (name, _) in replaced {
             self.publisher.replace_rows(name);
         }
 
-        self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&tables.0))
+        let await_own = || self.publisher.wait_until_empty();
+        self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&tables.0, await_own))
+    }
+
+    /// Commits or queues the two batches of the checkpoint that the run resumes from.
+    fn publish_found(&self, found: &Checkpoint, may_defer: bool) -> Result<()> {
+        let tables = &self.publisher.tables;
+        let stored = &found.parts[self.directory.placement.worker];
+
+        // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
+        let mut part = stored.clone();
+        let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
+        for pieces in lists {
+            pieces.retain(|(node, _)| !self.begins_resync(node));
+        }
+
+        let mut earlier = part.sending.as_ref().map(|sending| tables.batch(sending.version, found.time_us, &sending.pieces));
+        if let Some(earlier) = &mut earlier {
+            // Its checkpoint may have held output back.
+            earlier.is_whole = false;
+            tables.commit_leftover(earlier, may_defer)?;
+            self.on_mirror(|mirror| mirror.persist())?;
+        }
+
+        let mut batch = self.batch_of(found, &part)?;
+        // Until the next checkpoint the request to resynchronize may be withdrawn.
+        batch.is_whole &= part == *stored;
+        tables.commit_leftover(&mut batch, may_defer)?;
+
+        match earlier.filter(|earlier| !earlier.is_committed()) {
+            Some(earlier) => self.publisher.push(earlier),
+            None if batch.is_committed() => return self.published(&batch),
+            None => {}
+        }
+        self.publisher.push(batch);
+        Ok(())
     }
 
     /// Whether this start resynchronizes the table of a sink node.
@@ -465,7 +485,7 @@ impl Coordinator {
 
     /// The body of the thread that publishes; returns after [`Self::close`] or an abort.
     pub(crate) fn run_publisher(&self) -> Result<()> {
-        self.publisher.run(&self.undo.stamps.history(), |batch| self.published(batch, true))
+        self.publisher.run(&self.undo.stamps.history(), |batch| self.published(batch))
     }
 
     /// No more checkpoints follow.
@@ -497,8 +517,8 @@ impl Coordinator {
         self.directory.found.is_none() || self.is_consistent() && !self.followers.iter().any(starts_again)
     }
 
-    fn published(&self, batch: &Batch, has_all_pieces: bool) -> Result<()> {
-        if has_all_pieces && batch.is_whole() {
+    fn published(&self, batch: &Batch) -> Result<()> {
+        if batch.is_whole {
             self.directory.mark_published(batch.version)?;
         }
         self.on_mirror(|mirror| mirror.persist())?;

@@ -6,6 +6,9 @@
 //! ```
 //! A batch that is being sent keeps its version and pieces in all later manifests: its commit may have succeeded, and the target
 //! recognizes it only by these. Output that has not been sent is merged instead, so a target catches up with a single commit.
+//!
+//! A start puts the batches of its checkpoint back into the queue, for the sinks that can
+//! [commit them later](crate::connect::TwoPhaseCommit::defers_commit).
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,14 +44,16 @@ pub(super) struct Batch {
     pub version: u64,
     /// The time of the newest checkpoint that names it, when it was queued; µs since 1970.
     pub time_us: i64,
-    /// By table; `None` if the table holds its pieces back.
+    /// Whether all of its checkpoint's output is published once it is committed.
+    pub is_whole: bool,
+    /// By table; `None` if the table holds its pieces back, or has committed them at the start.
     tables: Vec<Option<Vec<String>>>,
 }
 
 impl Batch {
-    /// Whether it has all of its checkpoint's output.
-    pub fn is_whole(&self) -> bool {
-        self.tables.iter().all(Option::is_some)
+    /// Whether no table has yet to commit it.
+    pub fn is_committed(&self) -> bool {
+        self.tables.iter().all(Option::is_none)
     }
 }
 
@@ -84,15 +89,29 @@ impl Tables {
         for (at, pieces) in pieces.iter().filter_map(|(node, pieces)| Some((self.index(node)?, pieces))) {
             tables[at].extend_from_slice(pieces);
         }
-        Batch { version, time_us, tables: tables.into_iter().map(Some).collect() }
+        Batch { version, time_us, is_whole: true, tables: tables.into_iter().map(Some).collect() }
     }
 
     /// Commits a batch. `on_table` is told the index of each table before its commit.
-    pub fn commit(&self, batch: &Batch, on_table: impl Fn(usize)) -> Result<()> {
+    fn commit(&self, batch: &Batch, on_table: impl Fn(usize)) -> Result<()> {
         for (at, ((name, sink), pieces)) in self.0.iter().zip(&batch.tables).enumerate() {
             let (Some(sink), Some(pieces)) = (sink.capabilities().two_phase_commit, pieces) else { continue };
             on_table(at);
             sink.commit(batch.version, pieces).map_err(|failure| at_node(failure, "sink", name))?;
+        }
+        Ok(())
+    }
+
+    /// Commits a batch of an earlier run. If `may_defer`, the pieces of sinks that can commit them later stay in it.
+    pub fn commit_leftover(&self, batch: &mut Batch, may_defer: bool) -> Result<()> {
+        for ((name, sink), slot) in self.0.iter().zip(&mut batch.tables) {
+            let (Some(sink), Some(pieces)) = (sink.capabilities().two_phase_commit, slot.take()) else { continue };
+            let named = |failure| at_node(failure, "sink", name);
+            if may_defer && !pieces.is_empty() && sink.defers_commit(batch.version, &pieces).map_err(named)? {
+                *slot = Some(pieces);
+            } else {
+                sink.commit(batch.version, &pieces).map_err(named)?;
+            }
         }
         Ok(())
     }
@@ -144,6 +163,7 @@ impl Publisher {
         for ((name, sink), slot) in self.tables.0.iter().zip(&mut batch.tables) {
             let Some(sink) = sink.capabilities().two_phase_commit else { continue };
             if sink.holds_back(slot.as_deref().unwrap_or_default()).map_err(|failure| at_node(failure, "sink", name))? {
+                batch.is_whole = false;
                 self.queue().held.extend(slot.take().filter(|pieces| !pieces.is_empty()).map(|pieces| (name.clone(), pieces)));
             } else if slot.as_deref().is_some_and(SinkCapabilities::is_replacement) {
                 let message = format!("cannot resynchronize sink `{name}`: it would commit before the snapshot is complete");
@@ -160,7 +180,7 @@ impl Publisher {
         self.queue().held.push((node.to_owned(), vec![SinkCapabilities::REPLACE_ROWS.to_owned()]));
     }
 
-    /// Queues the batch of the newest checkpoint.
+    /// Queues the batch of the newest checkpoint. A start first queues the one that this checkpoint names as being sent.
     pub fn push(&self, batch: Batch) {
         let queue = &mut *self.queue();
         debug_assert!(queue.waiting.is_none(), "the checkpoint has taken what was waiting");

@@ -137,7 +137,8 @@ impl Revisions {
     }
 
     /// Called before the job runs: has its sinks send the output left by sinks of the same name in other revisions, oldest first.
-    pub(super) fn commit_unpublished(&self, tables: &[(String, SinkRef)]) -> Result<()> {
+    /// `await_own` waits until they have sent the leftovers of this revision, which go before that.
+    pub(super) fn commit_unpublished(&self, tables: &[(String, SinkRef)], await_own: impl Fn() -> Result<()>) -> Result<()> {
         // A folder that can't be listed is logged by `remove`.
         let mut others = self.others().unwrap_or_default();
         others.sort_by_key(|other| other.time_us);
@@ -147,6 +148,9 @@ impl Revisions {
             for ((_, table), (earlier, pieces)) in unpublished(&other.folder, self.worker).unwrap_or_default() {
                 let heir = tables.iter().find(|(name, _)| table_of(name) == table);
                 if let Some(sink) = heir.and_then(|(_, sink)| sink.capabilities().commit_recovery) {
+                    if Outbox::records_in(&earlier.folder, &pieces) > 0 {
+                        await_own()?;
+                    }
                     sink.commit_earlier(&earlier, &pieces).map_err(|failure| at_node(failure, "sink", &table))?;
                 }
                 let rows = Outbox::records_in(&earlier.folder, &pieces);

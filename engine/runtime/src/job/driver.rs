@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Join ─▶ Store: load and check state; write run and manifest; fence sinks
-//!      ─▶ Publish: what is left of the checkpoint
+//!      ─▶ Publish: commit or queue what is left of the checkpoint
 //!      ─▶ Restore: delete uncommitted output; open nodes; connect
 //!      ─▶ Run: cores prepare a checkpoint ─▶ Store ─▶ Publish: queue its output ─▶ Run …
 //! ```
@@ -292,7 +292,7 @@ impl Driver {
                 }
                 match (&self.coordinator, self.schedule) {
                     (Some(coordinator), Some(_)) => coordinator.publish(state)?,
-                    (Some(coordinator), None) => coordinator.publish_leftovers()?,
+                    (Some(coordinator), None) => coordinator.publish_leftovers(!self.has_finished(state))?,
                     (None, _) => {}
                 }
                 Command::Published { version, next_cut: self.earliest_cut() }

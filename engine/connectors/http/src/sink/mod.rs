@@ -91,12 +91,17 @@ impl TwoPhaseCommit for HttpSink {
         sender.outbox.as_ref().map_or_else(|| Outbox::refuse_unsent(pieces), |outbox| sender.publish(outbox, version, pieces))
     }
 
+    fn defers_commit(&self, version: u64, pieces: &[String]) -> Result<bool> {
+        // Rows that don't wait for a checkpoint would overtake them.
+        if self.settings.waits_for_checkpoint { self.sender.require()?.keep_unsent(version, pieces) } else { Ok(false) }
+    }
+
     fn piece_bytes(&self, pieces: &[String]) -> u64 {
         Outbox::bytes(pieces)
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        self.sender.require()?.outbox.as_ref().map_or(Ok(()), Outbox::clear)
+        self.sender.require()?.remove_uncommitted()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Sends messages until the server has confirmed each: concurrently, but those of one lane in order.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::Client;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
 use tiderace_connect::connect::JobRun;
 use tiderace_connect::connect::outbox::Outbox;
 use tokio::sync::Semaphore;
@@ -15,7 +16,7 @@ use super::message::Message;
 use super::settings::Settings;
 use crate::client::block_on;
 use crate::delivery::open_outbox;
-use crate::endpoint::Outcome;
+use crate::endpoint::{Outcome, Request};
 use crate::options::DROP_CODES;
 
 /// A queue is sent when it reaches one of these limits.
@@ -25,6 +26,8 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Sender {
     pub(super) settings: Arc<Settings>,
     pub(super) outbox: Option<Outbox>,
+    /// Pieces of earlier runs that are sent while this one runs.
+    kept: Mutex<Vec<String>>,
     run: JobRun,
     client: Client,
     /// Shared by the queues of all cores.
@@ -36,6 +39,7 @@ impl Sender {
         Ok(Self {
             settings: settings.clone(),
             outbox: run.checkpoints.as_ref().map(open_outbox).transpose()?,
+            kept: Mutex::default(),
             run: run.without_sinks(),
             client: settings.endpoint.connect()?,
             permits: Semaphore::new(settings.concurrency),
@@ -49,13 +53,35 @@ impl Sender {
 
         if outbox.sent()? < version {
             let mut queue = Queue::new(self.clone());
-            outbox.read(pieces, &mut |record| {
-                queue.push(Message::decode(record).ok_or_else(|| edited("it has another format"))?)
-            })?;
+            outbox.read(pieces, &mut |record| queue.push(decode(record)?))?;
             queue.flush()?;
         }
 
         outbox.note_sent(version, pieces)
+    }
+
+    /// Keeps the pieces of an earlier run for a later commit, unless they were sent. Returns whether it does.
+    pub(super) fn keep_unsent(&self, version: u64, pieces: &[String]) -> Result<bool> {
+        let Some(outbox) = &self.outbox else { return Ok(false) };
+        if outbox.sent()? >= version {
+            return Ok(false);
+        }
+
+        // A damaged file, or an edit that the requests don't fit, refuses the start before any row flows.
+        outbox.read(pieces, &mut |record| self.request_of(&decode(record)?).map(drop))?;
+        lock(&self.kept).extend_from_slice(pieces);
+        Ok(true)
+    }
+
+    pub(super) fn remove_uncommitted(&self) -> Result<()> {
+        self.outbox.as_ref().map_or(Ok(()), |outbox| outbox.clear_except(&lock(&self.kept)))
+    }
+
+    /// The request for a message, without its body.
+    fn request_of(&self, message: &Message) -> Result<Request> {
+        let endpoint = &self.settings.endpoint;
+        let request = endpoint.request(&endpoint.url, &message.values, &message.idempotency_key, Some(&message.media_type));
+        request.map_err(|why| edited(&why))
     }
 
     async fn send_lane(self: Arc<Self>, lane: Vec<Message>) -> Result<()> {
@@ -67,8 +93,7 @@ impl Sender {
 
     async fn send(&self, message: Message) -> Result<()> {
         let Settings { endpoint, progress, dropped_rows, .. } = &*self.settings;
-        let request = endpoint.request(&endpoint.url, &message.values, &message.idempotency_key, Some(&message.media_type));
-        let mut request = request.map_err(|why| edited(&why))?;
+        let mut request = self.request_of(&message)?;
         request.body = message.body;
 
         let _permit = self.permits.acquire().await;
@@ -97,6 +122,10 @@ impl Sender {
         progress.note_sent(message.rows);
         Ok(())
     }
+}
+
+fn decode(record: &[u8]) -> Result<Message> {
+    Message::decode(record).ok_or_else(|| edited("it has another format"))
 }
 
 fn edited(why: &str) -> Diagnostic {

@@ -87,6 +87,41 @@ fn a_request_keeps_its_key_and_body_through_a_crash_and_a_new_batch_size() {
 }
 
 #[test]
+fn starts_during_an_outage_keep_the_requests_of_earlier_runs_in_order() {
+    let folder = tempfile::tempdir().unwrap();
+    let status = Arc::new(AtomicU16::new(503));
+    let current = status.clone();
+    let server = Server::start(move |_| reply(current.load(Ordering::SeqCst), ""));
+    let sql = copy(&server, &format!("{SINGLE} 'sink.requests.max-inflight' = '1',"));
+
+    // Each run leaves one batch that is being sent, and one that waits.
+    let run_with = |ids: [i32; 2]| {
+        let job = resume(&sql, folder.path()).unwrap();
+        let completed = || job.job().checkpoint_stats().unwrap().completed;
+        for id in ids {
+            add(&job, [(id, 1)]);
+            job.flush().unwrap();
+            let before = completed();
+            until(&job, || completed() >= before + 2);
+        }
+        job
+    };
+    crash(run_with([1, 2]));
+    crash(run_with([3, 4]));
+    let job = run_with([5, 6]);
+    await_status(&job, "status 503");
+
+    status.store(200, Ordering::SeqCst);
+    job.stop().unwrap();
+    let ids = server.distinct().into_iter().map(|request| request.json()["id"].as_i64().unwrap());
+    assert_eq!(Vec::from_iter(ids), [1, 2, 3, 4, 5, 6]);
+
+    let before = server.requests().len();
+    resume_with(&sql, folder.path(), &[]).unwrap();
+    assert_eq!(server.requests().len(), before);
+}
+
+#[test]
 fn a_refused_request_waits_for_corrected_options() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(|request| reply(if request.header("x-token") == "right" { 400 } else { 403 }, "too small"));
