@@ -142,6 +142,12 @@ pub trait Operator: Send {
         None
     }
 
+    /// How many keys it asks a server for at a time, if it does. Fewer would take as long.
+    #[doc(hidden)]
+    fn keys_per_round(&self) -> Option<usize> {
+        None
+    }
+
     /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<crate::lookup::LookupCounts> {
         None

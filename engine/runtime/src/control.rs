@@ -1,6 +1,7 @@
 //! State shared by the threads of a job: whether to keep running, the first failure, the progress of each core.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -55,6 +56,10 @@ pub struct Control {
     opened: AtomicUsize,
     /// Nodes that multiply their rows, over all local cores, and other workers that have such nodes.
     pub(crate) multiplying: AtomicUsize,
+    /// The furthest [clock of work](crate::exchange::allowance::WorkTime) among the cores of all workers, ns.
+    pub(crate) work_ns: AtomicU64,
+    /// By source: the rows that each of its reader threads has queued.
+    read_ahead: Mutex<BTreeMap<String, Vec<Arc<AtomicUsize>>>>,
     /// Checkpoint blocks read so far.
     blocks_read: Arc<AtomicU64>,
     pub(crate) checkpoints: CheckpointMeter,
@@ -83,6 +88,8 @@ impl Control {
             io_threads: Mutex::new(Vec::new()),
             opened: AtomicUsize::new(0),
             multiplying: AtomicUsize::new(0),
+            work_ns: AtomicU64::new(0),
+            read_ahead: Mutex::default(),
             blocks_read: Arc::default(),
             checkpoints: CheckpointMeter::default(),
             feed: Arc::new(Router::new(placement)),
@@ -155,6 +162,18 @@ impl Control {
         self.blocks_read.clone()
     }
 
+    /// A new counter of the rows that a reader thread of `source` has queued for its core.
+    pub(crate) fn count_read_ahead(&self, source: &str) -> Arc<AtomicUsize> {
+        let rows = Arc::<AtomicUsize>::default();
+        lock(&self.read_ahead).entry(source.to_owned()).or_default().push(rows.clone());
+        rows
+    }
+
+    /// The rows that the readers of `source` have read, and its cores have yet to take.
+    pub(crate) fn read_ahead(&self, source: &str) -> u64 {
+        lock(&self.read_ahead).get(source).into_iter().flatten().map(|rows| rows.load(Ordering::Relaxed) as u64).sum()
+    }
+
     /// Registers a waker to call when the last core ends.
     pub fn call_at_end(&self, waker: Waker) {
         lock(&self.at_end).push(waker);
@@ -218,7 +237,7 @@ impl Control {
     }
 
     /// For each lookup table that some core cannot reach, one reason.
-    pub(crate) fn outages(&self) -> std::collections::BTreeMap<String, String> {
+    pub(crate) fn outages(&self) -> BTreeMap<String, String> {
         self.snapshots.iter().flat_map(|snapshot| lock(snapshot).outages.clone()).collect()
     }
 

@@ -285,7 +285,7 @@ pub struct RunCheckpoints {
 /// The status of a source's or sink's connection to its external system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectorStatus {
-    /// Records that a source has yet to read, or a sink to send.
+    /// Records that a source has yet to read, or a sink to send. A job adds the rows that wait between a reader and its core.
     pub behind: Option<u64>,
     /// What it waits for, such as an unreachable server.
     pub waits_for: Option<String>,

@@ -80,6 +80,10 @@ pub struct SourceCapabilities<'a> {
     pub marks_unchanged: bool,
     /// Whether a [snapshot](LookupSource::snapshot) keeps its rows while the table changes.
     pub has_immutable_snapshots: bool,
+    /// Whether a stop may drop the rows that its readers have read ahead, as a run that resumes at the position before them reads
+    /// them again. Not so if their sender was promised that a stop processes them.
+    #[doc(hidden)]
+    pub can_drop_read_ahead: bool,
     /// The maximum fractional-second precision of its times; `None`: no limit.
     pub time_digits: Option<u8>,
     /// It resumes from checkpoints.

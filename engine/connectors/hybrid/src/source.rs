@@ -61,6 +61,7 @@ impl PlannedSource for HybridSource {
         capabilities.is_bounded = self.table.live.source.capabilities().is_bounded;
         capabilities.is_append_only = true;
         capabilities.supports_workers = self.table.nested().iter().all(|nested| nested.source.capabilities().supports_workers);
+        capabilities.can_drop_read_ahead = self.table.live.source.capabilities().can_drop_read_ahead;
         if self.table.live.source.capabilities().resumable.is_some() {
             capabilities.resumable = Some(self);
         }

@@ -49,6 +49,7 @@ impl PlannedSource for MongoSource {
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
     }

@@ -76,6 +76,7 @@ impl PlannedSource for MysqlSource {
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.linked = Some(self);

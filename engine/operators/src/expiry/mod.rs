@@ -281,6 +281,10 @@ impl Operator for Expiring {
         self.operator.as_view()
     }
 
+    fn keys_per_round(&self) -> Option<usize> {
+        self.operator.keys_per_round()
+    }
+
     fn lookups(&self) -> Option<crate::lookup::LookupCounts> {
         self.operator.lookups()
     }

@@ -276,6 +276,10 @@ impl Operator for DeferredLookup {
         true
     }
 
+    fn keys_per_round(&self) -> Option<usize> {
+        self.plan.keys_per_round()
+    }
+
     fn lookups(&self) -> Option<LookupCounts> {
         Some(self.counts)
     }

@@ -123,6 +123,9 @@ pub struct LookupJoin {
     supplier: Backend,
     codec: KeyCodec,
     waiting: VecDeque<DeltaBatch>,
+    /// The rows that were answered in this epoch, and in the one before.
+    answered_rows: usize,
+    answered_before: usize,
     /// The current index, and how many of the oldest batches it answers.
     index: Option<(Arc<Index>, usize)>,
     keys: Keys,
@@ -156,6 +159,8 @@ impl LookupJoin {
             plan: plan.clone(),
             supplier,
             waiting: VecDeque::new(),
+            answered_rows: 0,
+            answered_before: 0,
             index: None,
             keys: Keys::default(),
             probe: None,
@@ -216,6 +221,7 @@ impl LookupJoin {
             self.index.take_if(|(_, batches)| *batches == 0);
         }
 
+        self.answered_rows += batch.num_rows();
         Ok(Some(Probe::new(batch, index, firsts)))
     }
 
@@ -236,6 +242,14 @@ impl LookupJoin {
 }
 
 impl LookupPlan {
+    /// See [`Operator::keys_per_round`].
+    pub(super) fn keys_per_round(&self) -> Option<usize> {
+        match &self.access {
+            Access::ByKey { table, .. } => Some(table.keys_max().clamp(1, SLICE_ROWS)),
+            Access::Whole(_) => None,
+        }
+    }
+
     pub(super) fn of_table(&self, error: Diagnostic) -> Diagnostic {
         Diagnostic { message: format!("lookup table `{}`: {}", self.right.name, error.message), ..error }
     }
@@ -339,6 +353,10 @@ impl Operator for LookupJoin {
         self.index.is_none()
     }
 
+    fn keys_per_round(&self) -> Option<usize> {
+        self.plan.keys_per_round()
+    }
+
     fn lookups(&self) -> Option<LookupCounts> {
         Some(self.counts)
     }
@@ -356,8 +374,12 @@ impl Operator for LookupJoin {
     }
 
     fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        // The next mark waits for them all, so only a round more may wait than was answered lately.
+        let answered = self.answered_rows + self.answered_before;
+        let rows_max =
+            self.plan.keys_per_round().map_or(WAITING_ROWS_MAX, |keys| WAITING_ROWS_MAX.min(keys.saturating_add(answered)));
         let has_room =
-            self.waiting.len() < BATCHES_MAX && self.waiting.iter().map(DeltaBatch::num_rows).sum::<usize>() < WAITING_ROWS_MAX;
+            self.waiting.len() < BATCHES_MAX && self.waiting.iter().map(DeltaBatch::num_rows).sum::<usize>() < rows_max;
         if has_room && rest.num_rows() > 0 {
             let batch = rest.take_front(rest.num_rows().min(SLICE_ROWS));
             match &self.supplier {
@@ -380,8 +402,11 @@ impl Operator for LookupJoin {
 
     fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let progress = self.advance(cx, out)?;
-        if progress == Progress::Done && matches!(self.supplier, Backend::Loader(_)) {
-            self.receive(cx)?;
+        if progress == Progress::Done {
+            self.answered_before = std::mem::take(&mut self.answered_rows);
+            if matches!(self.supplier, Backend::Loader(_)) {
+                self.receive(cx)?;
+            }
         }
         Ok(progress)
     }

@@ -222,7 +222,7 @@ impl Peers {
         self.send(self.inbound.placement.worker_of(from), wire::credit(Lane { edge, from, to }, taken_bytes));
     }
 
-    /// Tells the peers about this worker's watermarks and fan-out, if they differ from `last`, and sends the
+    /// Tells the peers about this worker's watermarks, fan-out and work, if they differ from `last`, and sends the
     /// messages of its sources.
     pub(super) fn gossip(&self, last: &mut Option<Gossip>) {
         let Inbound { control, alignment, peers, sources, .. } = &*self.inbound;
@@ -235,7 +235,7 @@ impl Peers {
         // Peers are counted in `Control` too, and must not echo each other.
         let remote = peers.iter().filter(|peer| peer.multiplies.load(Ordering::Relaxed)).count();
         let now =
-            Gossip { multiplies: control.multiplying.load(Ordering::Relaxed) > remote, watermarks: alignment.local_minimums() };
+            Gossip { multiplies: control.multiplying.load(Ordering::Relaxed) > remote, work_ns: control.work_ns.load(Ordering::Relaxed), watermarks: alignment.local_minimums() };
         if last.as_ref() != Some(&now) {
             self.broadcast(&wire::gossip(&now));
             *last = Some(now);
@@ -276,6 +276,7 @@ impl Inbound {
             }
             Message::Gossip(gossip) if gossip.watermarks.len() == self.alignment.groups() => {
                 self.alignment.set_remote(worker, &gossip.watermarks);
+                self.control.work_ns.fetch_max(gossip.work_ns, Ordering::Relaxed);
                 match (self.peers[worker].multiplies.swap(gossip.multiplies, Ordering::Relaxed), gossip.multiplies) {
                     (false, true) => drop(self.control.multiplying.fetch_add(1, Ordering::Relaxed)),
                     (true, false) => drop(self.control.multiplying.fetch_sub(1, Ordering::Relaxed)),
@@ -444,6 +445,18 @@ mod tests {
             workers[0].0.close(is_over);
             assert_eq!(workers[1].0.inbound.control.failure().map(|failure| failure.code), expected);
         }
+    }
+
+    #[test]
+    fn the_work_of_one_worker_moves_the_clock_of_all() {
+        let workers = pair();
+        let clocks = [0, 1].map(|at| &workers[at].0.inbound.control.work_ns);
+        clocks[0].store(7, Ordering::Relaxed);
+        clocks[1].store(3, Ordering::Relaxed);
+        for (peers, _) in workers.iter().rev() {
+            peers.gossip(&mut None);
+        }
+        assert_eq!(clocks.map(|clock| clock.load(Ordering::Relaxed)), [7, 7]);
     }
 
     #[test]

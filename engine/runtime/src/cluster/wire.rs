@@ -5,7 +5,7 @@
 //! rows     header (value: the charge; flag: the last column has weights) · an Arrow IPC stream of one packed batch
 //! mark     header (value: the epoch) · time i64 · watermark i64            for all cores of the receiver
 //! credit   header (value: bytes taken from the lane so far)
-//! gossip   header · count watermarks i64
+//! gossip   header (value: the clock of work; flag: fan-out) · count watermarks i64
 //! source   header (value: the index of the source) · a message of its connector
 //! goodbye  header
 //!
@@ -54,6 +54,8 @@ pub(crate) struct Lane {
 pub(super) struct Gossip {
     /// One of its nodes has a very high fan-out.
     pub multiplies: bool,
+    /// The furthest clock of work that it knows of.
+    pub work_ns: u64,
     /// Its lowest watermark in each alignment group.
     pub watermarks: Vec<i64>,
 }
@@ -114,8 +116,8 @@ pub(super) fn credit(lane: Lane, taken_bytes: u64) -> Vec<u8> {
     header(CREDIT, 0, lane, 0, taken_bytes, 0)
 }
 
-pub(super) fn gossip(Gossip { multiplies, watermarks }: &Gossip) -> Vec<u8> {
-    let mut frame = header(GOSSIP, u8::from(*multiplies), Lane::default(), watermarks.len(), 0, 8 * watermarks.len());
+pub(super) fn gossip(Gossip { multiplies, work_ns, watermarks }: &Gossip) -> Vec<u8> {
+    let mut frame = header(GOSSIP, u8::from(*multiplies), Lane::default(), watermarks.len(), *work_ns, 8 * watermarks.len());
     frame.extend(watermarks.iter().flat_map(|us| us.to_le_bytes()));
     frame
 }
@@ -194,7 +196,7 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
             Ok(Message::Mark(lane, LaneMark { mark, idle: flags & 2 != 0 }))
         }
         (CREDIT, 0) => Ok(Message::Credit(lane, value)),
-        (GOSSIP, _) => Ok(Message::Gossip(Gossip { multiplies: flags != 0, watermarks: numbers(body).collect() })),
+        (GOSSIP, _) => Ok(Message::Gossip(Gossip { multiplies: flags != 0, work_ns: value, watermarks: numbers(body).collect() })),
         (VIEW_MARK, 1) => {
             let mark =
                 FeedMark { epoch: Epoch(value), checkpoint: numbers(body).next().unwrap_or(0) as u64, is_last: flags != 0 };
@@ -275,7 +277,7 @@ mod tests {
         }
         assert!(matches!(parse(credit(LANE, u64::MAX)), Ok(Message::Credit(LANE, u64::MAX))));
 
-        let sent = Gossip { multiplies: true, watermarks: vec![i64::MIN, 7] };
+        let sent = Gossip { multiplies: true, work_ns: 9, watermarks: vec![i64::MIN, 7] };
         assert!(matches!(parse(gossip(&sent)), Ok(Message::Gossip(got)) if got == sent));
         assert!(matches!(parse(goodbye()), Ok(Message::Goodbye)));
     }

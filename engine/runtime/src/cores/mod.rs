@@ -25,6 +25,7 @@ pub(crate) mod source;
 pub(crate) mod steps;
 pub(crate) mod thread;
 mod timing;
+mod work_clock;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use self::pause::Pause;
 use self::sink::SinkStage;
 use self::source::{Polled, SourceStage, SourceStep};
 use self::timing::NodeTimes;
+use self::work_clock::WorkClock;
 use crate::batch::DeltaBatch;
 use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, CoreCheckpoints};
@@ -181,6 +183,7 @@ pub(crate) struct Core {
     edge_bytes_max: usize,
     /// The byte limit of each lane in this turn.
     lane_bytes_max: usize,
+    work: WorkClock,
     poll_rows: usize,
     tick_us: i64,
     progress: CoreProgress,
@@ -234,15 +237,21 @@ impl Core {
         let mut turn_us = self.env.now_us();
         while !self.control.is_aborted() {
             let idle_before = self.idle_us;
+            let began = Instant::now();
             let worked = self.turn(turn_us)?;
+            let mut work_before_sleep = None;
             if self.is_loading() {
                 self.state.poll_loads(!worked);
             } else if !worked {
                 if self.has_ended() {
                     break;
                 }
+                // A sleep counts as work if a node waits for a lookup.
+                let is_idle = self.nodes.iter().all(|node| node.waits_since_us.is_none());
+                work_before_sleep = is_idle.then(|| began.elapsed());
                 self.sleep();
             }
+            self.work.advance(work_before_sleep.unwrap_or_else(|| began.elapsed()), &self.control.work_ns);
 
             let now_us = self.env.now_us();
             let busy_us = now_us - turn_us - (self.idle_us - idle_before);
@@ -264,8 +273,13 @@ impl Core {
     fn turn(&mut self, now_us: i64) -> Result<bool> {
         self.begin_turn(now_us);
         let mut worked = self.exchange.pump(&mut self.inboxes)?;
-        worked |= self.run_nodes()?;
-        worked |= self.poll_sources(now_us)?;
+        let began = self.times_nodes.then(Instant::now);
+        let has_run = self.run_nodes()?;
+        worked |= has_run;
+        if self.work.allows_polls(began.filter(|_| has_run).map(|began| began.elapsed())) {
+            worked |= self.poll_sources(now_us)?;
+        }
+
         worked |= self.cut_marks(now_us)?;
         worked |= self.state.turn()?;
         worked |= self.release_pieces(worked, now_us)?;
@@ -338,7 +352,7 @@ impl Core {
         let has_room = match &mut self.nodes[at].stage {
             Stage::Sink(sink) => sink.has_room(),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
-                self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max)
+                self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max, self.work.time())
             }
         };
         self.nodes[at].times.full.set_running(!has_room);
@@ -604,7 +618,7 @@ impl Core {
                 }
             }
 
-            let has_room = group.iter().all(|at| self.exchange.has_room(*at, &self.inboxes, lane_bytes_max));
+            let has_room = group.iter().all(|at| self.exchange.has_room(*at, &self.inboxes, lane_bytes_max, self.work.time()));
             for &at in group {
                 if let Stage::Source(source) = &mut self.nodes[at].stage {
                     source.set_step(if has_room { step } else { SourceStep::Wait });
@@ -641,10 +655,10 @@ impl Core {
             }
 
             if stopped {
-                source.stop();
+                source.stop(now_us);
             }
 
-            let is_full = !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max);
+            let is_full = !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max, self.work.time());
             times.full.set_running(is_full);
             if is_full {
                 source.hold_back();
@@ -655,9 +669,10 @@ impl Core {
             let node = &mut self.nodes[at];
             let Stage::Source(source) = &mut node.stage else { continue };
 
+            let rows_max = source.fit_polls(self.work.time(), self.work.poll_rows_min()).min(poll_rows / share).max(1);
             let began = self.times_nodes.then(Instant::now);
             let polled = source
-                .poll(now_us, &mut *self.env, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
+                .poll(now_us, &mut *self.env, rows_max, &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
                 node.times.busy += began.map_or(Duration::ZERO, |began| began.elapsed());

@@ -13,6 +13,7 @@ use super::sink::SinkStage;
 use super::source::{Pace, Reading, Resume, SourceStage};
 use super::steps::paces;
 use super::timing::NodeTimes;
+use super::work_clock::WorkClock;
 use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreFolder, NodeState, Restored, WarmCore};
 use crate::cluster::alignment::Alignment;
@@ -182,6 +183,7 @@ impl Core {
             id,
             control: plan.control.clone(),
             env,
+            work: WorkClock::new(nodes.iter().filter_map(Node::keys_per_round).max()),
             nodes,
             lockstep_groups: graph.lockstep_groups(),
             has_steps: paces.contains(&Pace::Steps),
@@ -228,6 +230,10 @@ impl Core {
 }
 
 impl Node {
+    fn keys_per_round(&self) -> Option<usize> {
+        if let Stage::Operator(operator) = &self.stage { operator.keys_per_round() } else { None }
+    }
+
     fn new(node: &NodeSpec, stage: Stage, backfill: BackfillReader, state_bytes: i64) -> Self {
         Self {
             name: node.name.clone(),

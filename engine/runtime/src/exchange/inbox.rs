@@ -29,6 +29,7 @@ struct Lane {
     port: Port,
     queue: VecDeque<Frame>,
     queued_bytes: usize,
+    taken_bytes: u64,
     /// Whether the lane has ended the node's epoch; later frames belong to a later epoch and wait.
     marked: bool,
     ended: bool,
@@ -57,6 +58,7 @@ impl Inbox {
             port,
             queue: VecDeque::new(),
             queued_bytes: 0,
+            taken_bytes: 0,
             marked: false,
             ended: false,
             idle: false,
@@ -113,6 +115,11 @@ impl Inbox {
         self.lanes[lane].queued_bytes
     }
 
+    /// Bytes taken from one lane so far.
+    pub fn taken_bytes(&self, lane: usize) -> u64 {
+        self.lanes[lane].taken_bytes
+    }
+
     /// How many lanes there are.
     pub fn lanes(&self) -> usize {
         self.lanes.len()
@@ -162,6 +169,7 @@ impl Inbox {
             }
             if let Some(Frame::Delta(batch, bytes)) = lane.queue.pop_front() {
                 lane.queued_bytes -= bytes;
+                lane.taken_bytes += bytes as u64;
                 self.queued_bytes -= bytes;
                 self.frames -= 1;
                 return Some((at, lane.port, batch, bytes));

@@ -9,10 +9,11 @@
 //! ```
 //! Rows that wait in an inbox are charged to their lane (edge and sending core), up to a limit: a node runs, and a source is
 //! polled, only while all lanes that it writes to are below theirs. The limit is a core's queue budget, divided by its lanes
-//! ([`lane_bytes_max`]). Marks are never held back and go out on all edges of a node at once. Therefore no two nodes can wait for
-//! each other: a full lane waits for the marks of an earlier epoch on another lane of its node, and the earliest epoch in flight
-//! has none to wait for.
+//! ([`lane_bytes_max`]), or less if rows are slow ([`allowance`]). Marks are never held back and go out on all edges of a node at
+//! once. Therefore no two nodes can wait for each other: a full lane waits for the marks of an earlier epoch on another lane of its
+//! node, and the earliest epoch in flight has none to wait for.
 
+pub(crate) mod allowance;
 pub(crate) mod compact;
 pub(crate) mod inbox;
 pub(crate) mod ipc;
@@ -28,6 +29,7 @@ use arrow::error::ArrowError;
 use crossbeam_utils::CachePadded;
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use self::allowance::{Allowance, WorkTime};
 use self::inbox::{Frame, Inbox, LaneMark};
 use self::scatter::{Scatter, Scattered, VnodeMap, gather};
 use crate::batch::{DeltaBatch, Weights};
@@ -44,6 +46,8 @@ use crate::placement::Placement;
 const RING_FRAMES: usize = 1024;
 /// A piece of this size is sent at once.
 const PIECE_BYTES: usize = 256 << 10;
+/// However slow its rows are, one small frame doesn't fill a lane.
+const ALLOWANCE_BYTES_MIN: u64 = 2 * DeltaBatch::BYTES_MIN as u64;
 
 /// Share of a core's memory budget for rows queued on its lanes, ...
 const LANES_PART: usize = 8;
@@ -167,6 +171,8 @@ struct Gathered {
     bytes: usize,
     /// Bytes sent to that core over this edge so far.
     sent_bytes: u64,
+    /// The bytes that may wait for that core, here and in its lane.
+    allowance: Allowance,
 }
 
 struct Edge {
@@ -175,6 +181,8 @@ struct Edge {
     /// The reader's first lane of this edge: the only one when local, else that of core 0.
     lane: usize,
     route: EdgeRoute,
+    /// A sink's rows are no work for its core, so their lanes are bounded only by size.
+    is_to_sink: bool,
     /// Reduces rows before they are routed.
     combiner: Option<Box<dyn Combiner>>,
     gathered: Vec<Gathered>,
@@ -239,7 +247,8 @@ impl Exchange {
                 ports.resize(lanes.len(), port);
                 outputs[from].push(edges.len());
                 let gathered = (0..cores).map(|_| Gathered::default()).collect();
-                edges.push(Edge { port: input.port, to, lane, route, combiner: None, gathered });
+                let is_to_sink = matches!(node.role, Role::Sink(_));
+                edges.push(Edge { port: input.port, to, lane, route, is_to_sink, combiner: None, gathered });
             }
 
             inboxes.push(Inbox::new(ports));
@@ -280,32 +289,31 @@ impl Exchange {
         self.outputs[node].iter().map(|edge| self.edges[*edge].to).max()
     }
 
-    /// Whether every lane that `node` writes to holds less than `bytes_max`.
-    pub fn has_room(&mut self, node: usize, inboxes: &[Inbox], bytes_max: usize) -> bool {
+    /// Whether every lane that `node` writes to holds less than `bytes_max`, and less than its allowance.
+    pub fn has_room(&mut self, node: usize, inboxes: &[Inbox], bytes_max: usize, time: WorkTime) -> bool {
+        let core = self.links.core;
         for edge in &self.outputs[node] {
-            let spec = &self.edges[*edge];
-            let reachable = match spec.route {
-                EdgeRoute::Local => {
-                    if inboxes[spec.to].lane_bytes(spec.lane) >= bytes_max {
-                        return false;
-                    }
-                    continue;
-                }
-                EdgeRoute::Single => 1,
-                EdgeRoute::Hash { .. } => self.links.cores(),
+            let spec = &mut self.edges[*edge];
+            let (reachable, own_lane) = match spec.route {
+                EdgeRoute::Local => (core..core + 1, spec.lane),
+                EdgeRoute::Single => (0..1, spec.lane + core),
+                EdgeRoute::Hash { .. } => (0..self.links.cores(), spec.lane + core),
             };
 
-            for (to, gathered) in spec.gathered.iter().enumerate().take(reachable) {
-                if to == self.links.core {
-                    if inboxes[spec.to].lane_bytes(spec.lane + to) >= bytes_max {
-                        return false;
-                    }
-                    continue;
-                }
+            for to in reachable {
+                let gathered = &mut spec.gathered[to];
+                let (taken, queued) = if to == core {
+                    let inbox = &inboxes[spec.to];
+                    (inbox.taken_bytes(own_lane), inbox.lane_bytes(own_lane) as u64)
+                } else {
+                    let taken = self.links.credits.at(*edge, core, to).load(Ordering::Acquire);
+                    (taken, gathered.sent_bytes.saturating_sub(taken))
+                };
 
-                let taken = self.links.credits.at(*edge, self.links.core, to).load(Ordering::Acquire);
-                if gathered.sent_bytes.saturating_sub(taken) >= bytes_max as u64 {
-                    self.full.push((*edge, to, taken));
+                let allowed = gathered.allowance.update(taken, time).max(ALLOWANCE_BYTES_MIN);
+                let has_enough_work = !spec.is_to_sink && queued + gathered.bytes as u64 >= allowed;
+                if has_enough_work || queued >= bytes_max as u64 {
+                    self.full.extend((to != core).then_some((*edge, to, taken)));
                     return false;
                 }
             }

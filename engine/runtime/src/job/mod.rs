@@ -223,8 +223,8 @@ impl Job {
         self.control.refused()
     }
 
-    /// Stops the sources of all workers; all rows that were read reach the sinks, which then finish. Returns at once; see
-    /// [`Self::wait`].
+    /// Stops the sources of all workers; all rows that were read reach the sinks, which then finish. With checkpoints, a backlog
+    /// that its source can read again is left to the next run. Returns at once; see [`Self::wait`].
     pub fn stop(&self) {
         self.request_stop(StopReason::Shutdown);
     }
@@ -289,7 +289,11 @@ impl Job {
     /// The connection status of each source and sink that reports one, by name. A lookup table counts as a source.
     #[must_use]
     pub fn connectors(&self) -> Vec<(NodeKind, String, ConnectorStatus)> {
-        let sources = self.graph.sources().map(|(name, source)| (NodeKind::Source, name.to_owned(), source.planned().status()));
+        let sources = self.graph.sources().map(|(name, source)| {
+            let mut status = source.planned().status();
+            status.behind = status.behind.map(|unread| unread.saturating_add(self.control.read_ahead(name)));
+            (NodeKind::Source, name.to_owned(), status)
+        });
         let status_of = |name, status| self.control.checkpoints.status_of(name, status);
         let sinks = self.graph.sinks().into_iter().map(|(name, sink)| (name, sink.planned().status()));
         let sinks = sinks.map(|(name, status)| (NodeKind::Sink, name.to_owned(), status_of(name, status)));

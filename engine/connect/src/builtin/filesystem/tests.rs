@@ -416,7 +416,7 @@ fn a_held_file_waits_while_others_are_read_and_goes_on_where_it_was() {
     let mut read = [0usize; 3];
     let poll = |reader: &mut Box<dyn SourceReader>, read: &mut [usize; 3]| {
         let mut events = Vec::new();
-        let answer = reader.poll(100, &mut events).unwrap();
+        let answer = reader.poll(4_000, &mut events).unwrap();
         let mut splits = Vec::new();
         for event in events {
             if let SourceEvent::Rows(batch) = event {

@@ -148,6 +148,7 @@ impl PlannedSource for KafkaSource {
         capabilities.is_append_only = !self.scan.has_deletes;
         capabilities.supports_workers = true;
         capabilities.marks_unchanged = self.rows.marks_unchanged;
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.peer_messages = Some(self);

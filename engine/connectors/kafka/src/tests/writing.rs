@@ -231,11 +231,11 @@ fn behind_a_sink_that_stands_still_no_more_is_read_than_the_queues_hold() {
     until(|| {
         std::thread::sleep(Duration::from_secs(1));
         let behind = status(&pipeline, "t").behind;
-        behind < Some(800) && std::mem::replace(&mut before, behind) == behind
+        behind < Some(950) && std::mem::replace(&mut before, behind) == behind
     });
 
     pipeline.abort();
-    assert!(before > Some(500), "{before:?} of 100 kB each are unread");
+    assert!(before > Some(700), "{before:?} of 100 kB each have yet to reach the core");
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl PlannedSource for LakeSource {
         capabilities.is_append_only = !self.scan.options.is_changelog;
         capabilities.supports_workers = true;
         capabilities.has_immutable_snapshots = true;
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.peer_messages = Some(self);
         capabilities.pushdown = Some(self);

@@ -114,6 +114,7 @@ impl PlannedSource for CdcSource {
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
         capabilities.marks_unchanged = self.settings.origins.contains(&Origin::Unchanged);
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.slot = Some(self);

@@ -1,5 +1,6 @@
 //! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and generates the watermark.
 
+mod backlog;
 mod core_waker;
 mod pace;
 mod poll_size;
@@ -15,6 +16,7 @@ use arrow::compute::{filter_record_batch, max};
 use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
 use serde_json::Value;
 
+use self::backlog::Backlog;
 use self::core_waker::CoreWaker;
 pub use self::pace::Pace;
 use self::pace::Steps;
@@ -118,8 +120,7 @@ pub struct SourceStage {
     /// Whether it wasn't polled at some time in this epoch although it may have had rows.
     held_back: bool,
     ending: Option<Ending>,
-    /// The job is stopping, so alignment no longer holds the source.
-    is_stopping: bool,
+    backlog: Backlog,
     /// The first epoch lasts until the reader has reported where it starts, so that the first checkpoint has it.
     awaits_position: bool,
     closed: bool,
@@ -234,7 +235,7 @@ impl SourceStage {
             starved: false,
             held_back: false,
             ending: None,
-            is_stopping: false,
+            backlog: Backlog::new(position.is_some() && capabilities.can_drop_read_ahead),
             awaits_position: resume != Resume::Never && capabilities.checkpoint_listener.is_some(),
             closed: false,
             unanswered: (capabilities.ring == Ring::Core).then(|| control.clone()),
@@ -370,14 +371,6 @@ impl SourceStage {
         }
     }
 
-    /// Stops the source; rows that the reader has passed on are still processed.
-    pub fn stop(&mut self) {
-        self.is_stopping = true;
-        if self.ending.is_none() && matches!(self.input, Input::Core(_)) {
-            self.ending = Some(Ending::Stopped);
-        }
-    }
-
     /// Records that back-pressure prevented a poll.
     pub fn hold_back(&mut self) {
         self.held_back = true;
@@ -413,6 +406,7 @@ impl SourceStage {
         let next = io.ring.peek();
         io.was_empty = next.is_err();
         match next {
+            _ if self.backlog.is_dropped => SourceStep::Stop,
             Ok(IoMessage::End(Ending::Stopped)) => SourceStep::Stop,
             Ok(_) => SourceStep::Take,
             Err(_) => SourceStep::Wait,
@@ -447,7 +441,8 @@ impl SourceStage {
             return Ok(Polled::Nothing);
         }
 
-        if let Some(drift) = self.drift.as_ref().filter(|_| !self.is_stopping) {
+        // Alignment no longer holds a source that stops.
+        if let Some(drift) = self.drift.as_ref().filter(|_| !self.backlog.is_stopping()) {
             self.holds_changed |= self.splits.hold_beyond(drift.limit_us());
             if self.holds_changed {
                 let held = self.splits.held();
@@ -472,6 +467,10 @@ impl SourceStage {
         self.not_before_us = i64::MIN;
         let mut events = std::mem::take(&mut self.events);
         let polled = self.read_events(now_us, rows_to_ask(rows_max, self.rows_in, self.bytes_in), &mut events)?;
+        if polled == Polled::Nothing {
+            self.backlog.allowance.note_starved();
+        }
+
         if let (true, Input::Core(reader)) = (self.keeps_time, &self.input) {
             self.reported_end_us = reader.epoch_end_us();
         }

@@ -16,7 +16,7 @@ use crate::graph::NodeSpec;
 use crate::ids::{CoreId, SplitId};
 use crate::wake::Wake;
 
-use super::poll_size::rows_to_ask;
+use super::poll_size::{RowLimits, rows_to_ask};
 use super::{Ending, SourceStep};
 
 /// Messages about held splits that may wait for a reader's thread.
@@ -79,6 +79,10 @@ pub(super) enum IoTaken {
 pub(super) struct IoShared {
     wake: Wake,
     queued_bytes: AtomicUsize,
+    queued_rows: Arc<AtomicUsize>,
+    /// The core's [`RowLimits`].
+    queued_rows_max: AtomicUsize,
+    poll_rows_max: AtomicUsize,
     /// The number of the last poll that the core has taken.
     taken_polls: AtomicU64,
     /// The core's current epoch; 0 during the first.
@@ -95,6 +99,17 @@ pub(super) struct IoShared {
 }
 
 impl IoShared {
+    /// The reader follows them from its next poll on.
+    pub(super) fn set_limits(&self, limits: RowLimits) {
+        self.poll_rows_max.store(limits.poll, Ordering::Relaxed);
+        self.queued_rows_max.store(limits.queued, Ordering::Relaxed);
+    }
+
+    fn is_full(&self) -> bool {
+        self.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX
+            || self.queued_rows.load(Ordering::Relaxed) >= self.queued_rows_max.load(Ordering::Relaxed)
+    }
+
     /// The name of a split, if the reader has reported it; else it is requested. Never waits.
     pub(super) fn split_name(&self, split: SplitId) -> Option<String> {
         match self.named.try_lock().as_deref() {
@@ -135,7 +150,9 @@ impl IoReader {
     ) -> Result<Self> {
         let (producer, ring) = RingBuffer::new(polls_max);
         let (holds, reader_holds) = RingBuffer::new(HOLDS_MAX);
-        let shared = Arc::new(IoShared::default());
+        let shared = Arc::new(IoShared { queued_rows: control.count_read_ahead(&node.name), ..IoShared::default() });
+        shared.set_limits(RowLimits::FIRST);
+
         let io = shared.clone();
         let thread = IoThread { node: node.name.clone(), kind: "source", core: polls.core };
         let ends = ReaderEnds { ring: producer, holds: reader_holds };
@@ -210,6 +227,7 @@ impl IoReader {
         self.was_empty = !any && ending.is_none();
         if any {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.queued_rows.fetch_sub(rows, Ordering::Relaxed);
             self.shared.wake.notify();
         }
 
@@ -267,11 +285,11 @@ fn read_on(
 
     let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
     loop {
-        while ring.is_full() || io.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
+        while ring.is_full() || io.is_full() {
             if is_over() {
                 return Ok(());
             }
-            let has_room = || !ring.is_full() && io.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX;
+            let has_room = || !ring.is_full() && !io.is_full();
             io.wake.sleep(Duration::from_millis(100), || has_room() || is_over());
         }
 
@@ -293,7 +311,7 @@ fn read_on(
             let asked = Instant::now();
             let mut events = Vec::new();
             let mut reports = Reports::default();
-            let answer = reader.poll(rows_max, &mut events)?;
+            let answer = reader.poll(rows_max.min(io.poll_rows_max.load(Ordering::Relaxed)), &mut events)?;
             reports.collect(&mut *reader, &events, polls.keeps_watermarks);
 
             let was_first = std::mem::take(&mut is_first);
@@ -327,6 +345,7 @@ fn read_on(
 
                 let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
                 io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+                io.queued_rows.fetch_add(rows, Ordering::Relaxed);
                 if rows > 0 {
                     rows_max = rows_to_ask(polls.rows, rows as u64, bytes as u64);
                 }

@@ -45,7 +45,12 @@ impl FaultyFiles {
 
     /// Like [`Self::add`], unless `on_error` gets the job past the record: then nobody is asked to correct the file.
     pub fn add_bad_record(&self, key: u64) -> Result<()> {
-        if self.run.skips_bad_records() { Ok(()) } else { self.add(key) }
+        if self.ends_job() { self.add(key) } else { Ok(()) }
+    }
+
+    /// Whether a bad record ends the job.
+    pub fn ends_job(&self) -> bool {
+        !self.run.skips_bad_records()
     }
 
     /// Call it before the fault is reported.

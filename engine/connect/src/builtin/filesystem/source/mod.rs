@@ -366,6 +366,7 @@ impl PlannedSource for FileSource {
         capabilities.is_bounded = self.is_bounded();
         capabilities.is_append_only = self.shared.format.is_append_only();
         capabilities.supports_workers = true;
+        capabilities.can_drop_read_ahead = true;
         capabilities.resumable = Some(self);
         capabilities.peer_messages = Some(self);
         capabilities.pushdown = Some(self);

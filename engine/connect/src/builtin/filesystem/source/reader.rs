@@ -144,10 +144,14 @@ impl SourceReader for Reader {
             .try_for_each(|key| self.faulty.add_bad_record(key));
         let answer = noted.and(answer);
         self.has_failed = answer.is_err();
-        self.ended_step = ready.deliver(&mut self.positions, out);
+
+        // A checkpoint just before a record that ends the job would cover its text, and the corrected file would be refused.
+        let ends_job = self.faulty.ends_job() && ready.faulty_splits().next().is_some();
+        let rows_max = if ends_job { usize::MAX } else { rows_max };
+        self.ended_step = ready.deliver(&mut self.positions, rows_max, out);
         self.ready = ready;
         self.answer = answer?;
-        Ok(if self.ended_step { SourcePoll::More } else { self.answer })
+        Ok(if self.ended_step || !self.ready.is_empty() { SourcePoll::More } else { self.answer })
     }
 
     fn ended_step(&self) -> bool {

@@ -11,6 +11,8 @@ use crate::ids::SplitId;
 
 /// About as many rows as a core reads in a default tick. Changing it changes which rows are late.
 pub const STEP_ROWS: u64 = 100_000;
+/// A poll that asks for fewer rows is treated as asking for this many.
+const POLL_ROWS_MIN: usize = 32;
 
 /// Rows, with the line that each comes from.
 pub(super) struct Rows {
@@ -86,16 +88,30 @@ impl Ready {
         })
     }
 
-    /// Moves everything up to the end of the next step to `out`, and counts it in `positions`. Returns whether a step ended.
-    pub fn deliver(&mut self, positions: &mut Positions, out: &mut Vec<SourceEvent>) -> bool {
+    /// Moves everything up to the end of the next step to `out`, and counts it in `positions`. Stops after about `rows_max` rows,
+    /// as one read can have 100 000 narrow ones. Returns whether a step ended.
+    pub fn deliver(&mut self, positions: &mut Positions, rows_max: usize, out: &mut Vec<SourceEvent>) -> bool {
+        let rows_max = rows_max.max(POLL_ROWS_MIN);
+        let mut delivered = 0;
         while let Some(item) = self.items.pop_front() {
             let (event, ends_step) = match item {
                 Item::Other(event) => (event, false),
+                Item::Rows(_) if delivered >= rows_max => {
+                    self.items.push_front(item);
+                    return false;
+                }
                 Item::Rows(mut rows) => {
+                    // In halves, as each split copies the line numbers behind it.
+                    while rows.batch.rows.num_rows() / 2 > rows_max {
+                        let half = whole_updates(&rows.batch, rows.batch.rows.num_rows() / 2);
+                        self.items.push_front(Item::Rows(rows.split_off(half)));
+                    }
+
                     let end = self.step_end(&rows.batch, positions.rows(rows.batch.split));
                     if let Some(at) = end.filter(|at| *at < rows.batch.rows.num_rows()) {
                         self.items.push_front(Item::Rows(rows.split_off(at)));
                     }
+                    delivered += rows.batch.rows.num_rows();
                     positions.note_lines(&rows.batch, &rows.lines);
                     (SourceEvent::Rows(rows.batch), end.is_some())
                 }
@@ -119,7 +135,11 @@ impl Ready {
         }
         let count = usize::try_from(end - delivered).ok().filter(|count| *count <= batch.rows.num_rows())?;
         self.last_step = Some((batch.split, end));
-        // A retraction may be the first half of an update, so it goes to the next step.
-        Some(count - usize::from(batch.weights.get(count - 1) < 0))
+        Some(whole_updates(batch, count))
     }
+}
+
+/// `count`, or one less if that many rows end with a retraction, which may be the first half of an update.
+fn whole_updates(batch: &SourceBatch, count: usize) -> usize {
+    count - usize::from(batch.weights.get(count - 1) < 0)
 }

@@ -63,3 +63,28 @@ fn no_step_ends_inside_an_update() {
     fs::write(&path, change("+I") + &(change("-U") + &change("+U")).repeat(50_001)).unwrap();
     assert_eq!(steps(source(&path, "changelog-json").open(ONE_CORE).unwrap(), 8192).0, [(99_999, 0), (100_003, 0)]);
 }
+
+#[test]
+fn a_poll_has_about_the_rows_that_it_asks_for_and_whole_updates() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a.json");
+    let change = |op| format!("{{\"data\":{{\"id\":1}},\"op\":\"{op}\"}}\n");
+    fs::write(&path, change("+I") + &(change("-U") + &change("+U")).repeat(1_000)).unwrap();
+
+    let mut reader = source(&path, "changelog-json").open(ONE_CORE).unwrap();
+    let mut total = 0;
+    let mut answer = SourcePoll::More;
+    while answer != SourcePoll::Finished {
+        let mut events = Vec::new();
+        answer = reader.poll(100, &mut events).unwrap();
+
+        let before = total;
+        for event in events {
+            if let SourceEvent::Rows(batch) = event {
+                total += batch.rows.num_rows();
+            }
+        }
+        assert!(total - before <= 300 && total % 2 == 1, "from {before} to {total}");
+    }
+    assert_eq!(total, 2_001);
+}
