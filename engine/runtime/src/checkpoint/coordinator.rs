@@ -38,7 +38,8 @@ pub(crate) struct Coordinator {
     pub(super) max_parallelism: u32,
     /// Epochs from one checkpoint to the next.
     pub(crate) every: u64,
-    /// The run's first checkpoint is cut at epoch 1, as a source resolves its start position anew until one holds it.
+    /// The run's first checkpoint is cut at epoch 1, as something waits for it: a source resolves its start position anew
+    /// until one holds it, and no lease moves before the group has one.
     pub(crate) cuts_at_once: bool,
     control: Arc<Control>,
     /// All sinks, with their nodes' names.
@@ -176,10 +177,13 @@ impl Coordinator {
         let mirror = mirror.or_else(|| remote.clone().map(|remote| remote as _));
         let undo = undo_logs(&directory, graph, options, version, mirror.clone().map(|mirror| mirror as _))?;
 
+        // By the agreed state, as all workers must cut at the same epoch.
+        let awaits_failover = placement.workers > 1 && !state.has_checkpointed && state.leases.iter().any(Option::is_some);
+
         Ok(Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
-            cuts_at_once: !followers.is_empty() || directory.start().is_some_and(|start| start.is_imported),
+            cuts_at_once: awaits_failover || !followers.is_empty() || directory.start().is_some_and(|start| start.is_imported),
             updated: tables.0.iter().map(|(_, sink)| has_updates(graph, sink)).collect(),
             publisher: Publisher::new(tables, control.clone()),
             inherited: undo.inherited()?,

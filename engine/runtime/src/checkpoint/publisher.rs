@@ -93,7 +93,7 @@ impl Tables {
     }
 
     /// Commits a batch. `on_table` is told the index of each table before its commit.
-    fn commit(&self, batch: &Batch, on_table: impl Fn(usize)) -> Result<()> {
+    pub fn commit(&self, batch: &Batch, on_table: impl Fn(usize)) -> Result<()> {
         for (at, ((name, sink), pieces)) in self.0.iter().zip(&batch.tables).enumerate() {
             let (Some(sink), Some(pieces)) = (sink.capabilities().two_phase_commit, pieces) else { continue };
             on_table(at);

@@ -234,8 +234,11 @@ impl Peers {
 
         // Peers are counted in `Control` too, and must not echo each other.
         let remote = peers.iter().filter(|peer| peer.multiplies.load(Ordering::Relaxed)).count();
-        let now =
-            Gossip { multiplies: control.multiplying.load(Ordering::Relaxed) > remote, work_ns: control.work_ns.load(Ordering::Relaxed), watermarks: alignment.local_minimums() };
+        let now = Gossip {
+            multiplies: control.multiplying.load(Ordering::Relaxed) > remote,
+            work_ns: control.work_ns.load(Ordering::Relaxed),
+            watermarks: alignment.local_minimums(),
+        };
         if last.as_ref() != Some(&now) {
             self.broadcast(&wire::gossip(&now));
             *last = Some(now);

@@ -196,7 +196,9 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
             Ok(Message::Mark(lane, LaneMark { mark, idle: flags & 2 != 0 }))
         }
         (CREDIT, 0) => Ok(Message::Credit(lane, value)),
-        (GOSSIP, _) => Ok(Message::Gossip(Gossip { multiplies: flags != 0, work_ns: value, watermarks: numbers(body).collect() })),
+        (GOSSIP, _) => {
+            Ok(Message::Gossip(Gossip { multiplies: flags != 0, work_ns: value, watermarks: numbers(body).collect() }))
+        }
         (VIEW_MARK, 1) => {
             let mark =
                 FeedMark { epoch: Epoch(value), checkpoint: numbers(body).next().unwrap_or(0) as u64, is_last: flags != 0 };

@@ -92,6 +92,23 @@ fn a_job_outlives_lost_volumes_and_changes_without_them() {
 }
 
 #[test]
+fn failover_does_not_wait_for_the_checkpoint_interval() {
+    let mut pods = pods_with_copies(3);
+    pods.set_job(
+        "SET 'checkpoint.interval' = '1 h';
+         CREATE TABLE ids (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100');
+         CREATE TABLE copied (id BIGINT) WITH (connector = 'blackhole');
+         INSERT INTO copied SELECT id FROM ids;",
+    );
+    pods.start_all();
+    await_copies(&pods, 0);
+    pods.await_status(0, |status| status["checkpointsCompleted"] == 1);
+
+    lose_with_volume(&mut pods, 1);
+    assert_eq!(await_takeover(&pods, 1), 2);
+}
+
+#[test]
 fn a_takeover_and_a_return_find_the_state_in_memory() {
     let mut pods = pods_with_copies(3);
     pods.set_job(
