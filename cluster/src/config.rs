@@ -33,6 +33,8 @@ pub struct Config {
     /// Set if the job's state is in a bucket or has copies: how long a worker may be gone before another one gets its lease. A
     /// volume that was emptied or is outdated then makes the workers form a new group, see [`Node::renew`](crate::Node::renew).
     pub failover_timeout: Option<Duration>,
+    /// With failover, a damaged log counts as an emptied volume. Only the simulator turns this off.
+    pub replaces_damaged_log: bool,
     /// How long a worker that answers may have a [`Fault`](crate::Fault), and may take to store a copy. By default that is the
     /// failover timeout, but at least a few seconds.
     pub fault_timeout: Option<Duration>,
@@ -63,6 +65,7 @@ impl Config {
             checkpoint: 0,
             link_timeout: LINK_TIMEOUT_DEFAULT,
             failover_timeout: None,
+            replaces_damaged_log: true,
             fault_timeout: None,
             copies: None,
             is_start_committed: false,

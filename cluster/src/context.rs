@@ -31,6 +31,8 @@ pub(crate) struct Context {
     pub timeout: Duration,
     /// `None` if leases don't move.
     pub failover_timeout: Option<Duration>,
+    /// False without failover.
+    pub replaces_damaged_log: bool,
     pub fault_timeout: Option<Duration>,
     pub copies: Option<Arc<dyn CopyStore>>,
     /// See [`Config::is_start_committed`](crate::Config::is_start_committed). Also set when a peer says so.

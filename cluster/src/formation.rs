@@ -1,7 +1,7 @@
 //! Forms the Raft group, and checks this worker's volume against what its peers know.
 //!
 //! Raft is only safe if no member forgets its vote or an entry that it has acknowledged. So a group consists of volumes, not of
-//! ordinals, and a worker whose volume was replaced or restored from an older copy stays out. With failover it gets a new
+//! ordinals, and a worker whose volume was replaced, damaged or restored from an older copy stays out. With failover it gets a new
 //! volume ID instead, and the workers form a new group with it: all of them, or a majority if the others are gone.
 
 use std::convert::Infallible;
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: &Arc<Context>, volume: Arc<Mutex<Volume>>) -> R
         let context = context.clone();
         move || {
             let mut volume = lock(&volume);
-            let store = if is_new { volume.join(&group) } else { volume.reopen(&group) }?;
+            let store = if is_new { volume.join(&group) } else { volume.reopen(&group, context.replaces_damaged_log) }?;
             context.group.get_or_init(|| group);
             Ok(context.store.get_or_init(|| store).clone())
         }
@@ -68,10 +68,8 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
 
         let is_formed = groups().next().is_some();
         if is_formed && context.failover_timeout.is_none() {
-            return Err(lost(
-                context,
-                "was emptied or replaced: the other workers formed their Raft group when this worker had a different volume",
-            ));
+            let reason = "was emptied or replaced: the other workers formed their Raft group when this worker had a different volume";
+            return Err(Volume::damage(&context.directory).unwrap_or_else(|| lost(context, reason)));
         }
 
         if !is_formed && is_complete(context, |peer| answers.iter().any(|(ordinal, _)| *ordinal == peer.ordinal)) {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tiderace_protocol::Log;
 
@@ -145,6 +145,12 @@ pub(crate) fn decode<T: DeserializeOwned>(identity: &Identity, bytes: &[u8]) -> 
     Ok((ordinal, serde_json::from_value(envelope.body.unwrap_or_default()).map_err(malformed)?))
 }
 
+/// The ordinal in a greeting or an answer, if its sender has our identity. That may be this worker's own.
+fn sender(identity: &Identity, bytes: &[u8]) -> Option<usize> {
+    let envelope: Envelope<IgnoredAny> = serde_json::from_slice(bytes).ok()?;
+    identity.check(&envelope.identity).is_ok().then_some(envelope.identity.ordinal)
+}
+
 /// Refuses a worker that doesn't belong to this worker's group.
 fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Result<(), Error> {
     if greeting.has_lost_state {
@@ -272,19 +278,18 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
     let address = peer.state().address.clone();
     let mut is_in_other_group = false;
     let mut is_outsider = false;
+    let other = reply.as_ref().ok().and_then(|bytes| sender(&context.identity, bytes)).filter(|from| *from != ordinal);
 
-    let result = match reply {
-        Ok(bytes) => decode::<Answer>(&context.identity, &bytes).and_then(|(from, answer)| {
-            if from != ordinal {
-                return Err(Error::PeerMismatch(format!("expected worker {ordinal} at {address}, but found worker {from}")));
-            }
+    let result = match (reply, other) {
+        (_, Some(from)) => Err(Error::PeerMismatch(format!("expected worker {ordinal} at {address}, but found worker {from}"))),
+        (Ok(bytes), None) => decode::<Answer>(&context.identity, &bytes).and_then(|(_, answer)| {
             let checked = check_member(context, ordinal, &answer.greeting);
             is_in_other_group = matches!(checked, Err(Error::PeerMismatch(_)));
             is_outsider = checked.is_err() && answer.greeting.readiness != Readiness::Starting;
             checked.map(|()| answer)
         }),
-        Err(error @ RequestError::Certificate(_)) => Err(Error::PeerMismatch(format!("worker {ordinal} at {address}: {error}"))),
-        Err(RequestError::Other(reason)) => {
+        (Err(error @ RequestError::Certificate(_)), None) => Err(Error::PeerMismatch(format!("worker {ordinal} at {address}: {error}"))),
+        (Err(RequestError::Other(reason)), None) => {
             let mut state = peer.state();
             if state.answer.take().is_some() {
                 tracing::warn!("worker {ordinal} is unreachable: {reason}");
@@ -307,7 +312,8 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
     state.was_greeted = true;
     state.is_in_other_group = is_in_other_group;
     state.is_outsider = is_outsider;
-    state.silent_since = None;
+    // A worker whose address has gone to another may be lost for good.
+    state.silent_since = other.map(|_| state.silent_since.unwrap_or_else(Instant::now));
 
     match result {
         Ok(answer) => {

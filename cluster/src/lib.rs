@@ -24,6 +24,7 @@ mod log;
 mod node;
 mod peer;
 mod raft;
+pub mod record;
 mod server;
 mod status;
 mod tls;

@@ -310,6 +310,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         checkpoint: config.checkpoint,
         timeout: config.link_timeout,
         failover_timeout: config.failover_timeout,
+        replaces_damaged_log: config.replaces_damaged_log && config.failover_timeout.is_some(),
         fault_timeout: config.fault_timeout,
         copies: config.copies,
         is_leaving: false.into(),

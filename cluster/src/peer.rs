@@ -45,7 +45,7 @@ pub(crate) struct PeerState {
     pub last_ready: Instant,
     /// Its last answer said that it is about to exit.
     pub is_leaving: bool,
-    /// Since when nothing answers at its address.
+    /// Since when nothing answers at its address, or another worker does.
     pub silent_since: Option<Instant>,
     pub last_error: Option<String>,
     pub refusal: Option<Error>,

@@ -7,18 +7,17 @@
 //! ```
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tiderace_storage::{FileDevice, create_directory, replace_file, sync_directory};
+use tiderace_storage::{FileDevice, create_directory, remove_file, sync_directory};
 
 use crate::greeting::Identity;
-use crate::raft::{Store, first_entry};
-use crate::{Error, random};
+use crate::raft::{Entry, Store, first_entry};
+use crate::{Error, random, record};
 
 const RECORD_FILE: &str = "volume.json";
-const RECORD_BYTES_MAX: u64 = 64 << 10;
 const LOG_PREFIX: &str = "log-";
 
 /// The volumes that form a Raft group.
@@ -62,7 +61,7 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Opens or creates the directory, and counts this start.
+    /// Opens or creates the directory, and counts this start. With a damaged record it is a new volume, whose logs are not used.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let failed = |error| cannot_use(directory, &error);
         create_directory(directory).map_err(failed)?;
@@ -73,13 +72,9 @@ impl Volume {
             TryLockError::Error(error) => failed(error),
         })?;
 
-        let mut record = match File::open(directory.join(RECORD_FILE)) {
-            Ok(file) => serde_json::from_reader(io::BufReader::new(file.take(RECORD_BYTES_MAX)))
-                .map_err(|error| cannot_use(directory, &format!("cannot parse {RECORD_FILE}: {error}")))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                VolumeRecord { id: random()?.max(1), incarnation: 0, group: None }
-            }
-            Err(error) => return Err(failed(error)),
+        let mut record = match record::read(&directory.join(RECORD_FILE)).map_err(failed)? {
+            Some(record) => record,
+            None => VolumeRecord { id: random()?.max(1), incarnation: 0, group: None },
         };
         record.incarnation = record.incarnation.saturating_add(1);
 
@@ -92,6 +87,12 @@ impl Volume {
     pub fn forget(directory: &Path) -> Result<(), Error> {
         let removed = fs::remove_file(directory.join(RECORD_FILE)).and_then(|()| sync_directory(directory));
         removed.map_err(|error| cannot_use(directory, &error))
+    }
+
+    /// The error to report if the directory is in no group because its record was damaged.
+    pub fn damage(directory: &Path) -> Option<Error> {
+        let path = directory.join(RECORD_FILE);
+        record::damaged(&path).exists().then(|| Error::RaftFailed(format!("the Raft record {} is damaged", path.display())))
     }
 
     pub fn id(&self) -> u64 {
@@ -107,9 +108,17 @@ impl Volume {
         self.record.group.clone().filter(|group| identity.workers > 1 && group.matches(identity))
     }
 
-    /// Opens the log of the recorded group.
-    pub fn reopen(&self, group: &Group) -> Result<Store, Error> {
-        let store = self.open_log(group, false)?;
+    /// Opens the log of the recorded group. If the volume `can_be_renewed`, a damaged log counts as lost.
+    pub fn reopen(&self, group: &Group, can_be_renewed: bool) -> Result<Store, Error> {
+        let path = self.directory.join(log_name(group));
+        let store = open_log(&path, random()?, None).map_err(|error| {
+            if error.kind() != io::ErrorKind::InvalidData {
+                return cannot_use(&path, &error);
+            }
+            let message = format!("the Raft log in {} is damaged: {error}", path.display());
+            if can_be_renewed { Error::StateLost(message) } else { Error::RaftFailed(message) }
+        })?;
+
         if store.progress().entries == 0 {
             store.close();
             return Err(Error::StateLost(format!("the Raft log in {} is missing", self.directory.display())));
@@ -125,21 +134,16 @@ impl Volume {
         self.remove_logs(|other| other == name).map_err(failed)?;
 
         // The log comes first, so a recorded group without one proves a loss.
-        let store = self.open_log(group, true)?;
+        let path = directory.join(&name);
+        let store = open_log(&path, random()?, Some(first_entry(group.volumes.len()))).map_err(|error| cannot_use(&path, &error))?;
         if self.record.group.as_ref() != Some(group) {
             self.record.group = Some(group.clone());
             self.save().map_err(failed)?;
         }
-        self.remove_logs(|other| other != name).map_err(failed)?;
-        Ok(store)
-    }
 
-    fn open_log(&self, group: &Group, is_new: bool) -> Result<Store, Error> {
-        let path = self.directory.join(log_name(group));
-        // Plain file I/O: the log has a thread of its own, and pods may forbid io_uring.
-        let device = FileDevice::open(&path).map_err(|error| cannot_use(&path, &error))?;
-        let first = is_new.then(|| first_entry(group.volumes.len()));
-        Store::open(device, random()?, first).map_err(|error| cannot_use(&path, &error))
+        self.remove_logs(|other| other != name).map_err(failed)?;
+        remove_file(&directory, &record::damaged(Path::new(RECORD_FILE)).to_string_lossy()).map_err(failed)?;
+        Ok(store)
     }
 
     fn remove_logs(&self, is_obsolete: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -153,8 +157,13 @@ impl Volume {
     }
 
     fn save(&self) -> io::Result<()> {
-        replace_file(&self.directory, RECORD_FILE, &serde_json::to_vec(&self.record)?)
+        record::write(&self.directory, RECORD_FILE, &self.record)
     }
+}
+
+fn open_log(path: &Path, salt: u64, first: Option<Entry>) -> io::Result<Store> {
+    // Plain file I/O: the log has a thread of its own, and pods may forbid io_uring.
+    Store::open(FileDevice::open(path).map_err(io::Error::other)?, salt, first)
 }
 
 fn log_name(group: &Group) -> String {

@@ -25,7 +25,7 @@ pub(crate) struct Journal<D> {
 }
 
 impl<D: Device> Journal<D> {
-    /// Opens or creates the log, and returns what it holds.
+    /// Opens or creates the log, and returns what it holds. Damage is [`io::ErrorKind::InvalidData`].
     pub fn open(device: D, salt: u64) -> io::Result<(Self, Contents)> {
         let mut contents = Contents::default();
         let mut partial: Option<Vec<u8>> = None;
@@ -53,13 +53,17 @@ impl<D: Device> Journal<D> {
                 }
             }
         })
-        .map_err(io::Error::other)?;
+        .map_err(|error| match error {
+            // Only this build has written the log, so an unknown header is damage too.
+            WalError::Damaged { .. } | WalError::Unsupported { .. } | WalError::Foreign { .. } => damaged(error.to_string()),
+            error => io::Error::other(error),
+        })?;
 
         if let Some(error) = malformed {
-            return Err(io::Error::other(format!("cannot decode a record: {error}")));
+            return Err(damaged(format!("cannot decode a record: {error}")));
         }
         if (wal.begin().0 > 0 && !has_base) || !contents.is_contiguous() {
-            return Err(io::Error::other("records are missing"));
+            return Err(damaged("records are missing".to_owned()));
         }
 
         Ok((Self { wal }, contents))
@@ -99,4 +103,8 @@ impl<D: Device> Journal<D> {
     pub fn device(&mut self) -> &mut D {
         self.wal.device_mut()
     }
+}
+
+fn damaged(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }

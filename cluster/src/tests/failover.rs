@@ -105,6 +105,21 @@ fn a_majority_of_emptied_volumes_and_a_missing_log_get_a_new_group() {
 }
 
 #[test]
+fn a_worker_with_a_damaged_log_or_record_returns_as_a_new_volume() {
+    let mut job = Job::with_failover(3);
+    let mut files = fs::read_dir(&logs(&job.directory(2))[0]).unwrap().map(|entry| entry.unwrap().path());
+    let segment = files.find(|path| path.extension().is_some_and(|ending| ending == "seg")).unwrap();
+    for file in [segment, job.directory(2).join("volume.json")] {
+        let group = group_id(&job, 0);
+        job.stop(2);
+        fs::write(file, "damaged").unwrap();
+        job.start(2);
+        job.await_holders(&[0, 1, 2]);
+        assert_ne!(group_id(&job, 0), group);
+    }
+}
+
+#[test]
 fn a_worker_is_up_to_date_only_while_a_quorum_answers() {
     let mut job = Job::new(3);
     for worker in 0..3 {

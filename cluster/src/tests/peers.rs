@@ -73,6 +73,7 @@ fn swapped_addresses_are_refused() {
     job.start(2);
     wait_until("a refusal", || matches!(job.refusal(0, 1), Some(Error::PeerMismatch(text)) if text.contains("found worker 2")));
     assert!(!job.node(0).status().in_group);
+    assert!(job.node(0).is_silent(1), "it may be gone for good");
 }
 
 #[test]

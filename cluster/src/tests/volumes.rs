@@ -145,6 +145,25 @@ fn a_damaged_log_is_reported() {
 }
 
 #[test]
+fn without_failover_a_damaged_record_is_named_and_the_next_epoch_replaces_it() {
+    let mut job = Job::started(2);
+    job.commit(0);
+    job.stop(1);
+    fs::write(job.directory(1).join("volume.json"), "damaged").unwrap();
+    for _ in 0..2 {
+        job.start(1);
+        assert!(matches!(job.failure(1), Error::RaftFailed(text) if text.ends_with("volume.json is damaged")));
+        job.stop(1);
+    }
+
+    job.stop(0);
+    job.epoch += 1;
+    job.start_all();
+    job.commit(1);
+    assert!(!job.directory(1).join("volume.json.damaged").exists());
+}
+
+#[test]
 fn a_directory_is_used_by_one_node() {
     let job = Job::started(1);
     assert!(matches!(Node::start(job.config(0)), Err(Error::RaftFailed(text)) if text.contains("another worker is using it")));

@@ -9,19 +9,18 @@
 //! | none | A | no: within an epoch a pod's environment stays as it is, so an earlier job left it |
 //! | any | none | for a finished job with the same manifest; an order to stop may have been another job's |
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use tiderace_cluster::record;
 use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::StatusReply;
-use tiderace_storage::{remove_file, replace_file};
+use tiderace_storage::remove_file;
 
 use crate::start::Start;
 
 const FILE: &str = "ended.json";
-const FILE_BYTES_MAX: u64 = 64 << 10;
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -56,10 +55,7 @@ impl EndMark {
 
 /// The last status of the job, if it ended in this deploy epoch.
 pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
-    let mut text = Vec::new();
-    File::open(folder.join(FILE)).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut text).ok()?;
-    let mark: EndMark =
-        serde_json::from_slice(&text).map_err(|error| tracing::warn!(%error, "cannot read {FILE}; running the job")).ok()?;
+    let mark: EndMark = record::read(&folder.join(FILE)).ok()??;
     mark.applies_to(start).then_some(mark.status)
 }
 
@@ -68,7 +64,7 @@ pub(crate) fn set(folder: &Path, start: &Start, status: &StatusReply) -> io::Res
     let job_uid = start.uid.clone();
     let definition = Some(start.definition.clone());
     let mark = EndMark { version: VERSION, status: status.clone(), job_uid, definition };
-    replace_file(folder, FILE, &serde_json::to_vec(&mark).map_err(io::Error::other)?)
+    record::write(folder, FILE, &mark)
 }
 
 /// Called when the job begins: removes an older mark, which must not be valid for a later epoch.

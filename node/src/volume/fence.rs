@@ -1,15 +1,13 @@
 //! The fencing token: the highest token of an operator that this worker has received. An operator that was paused while another took over
 //! has a lower one, and its orders are refused.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use tiderace_storage::replace_file;
+use tiderace_cluster::record;
 
 pub(crate) const FILE: &str = "operator-token.json";
-const FILE_BYTES_MAX: u64 = 4096;
 const VERSION: u32 = 1;
 
 /// The token and its file, from which a later process reads it.
@@ -36,7 +34,8 @@ struct Written {
 impl Fence {
     /// Stores the token in `folder` from now on, where an earlier process may have left one.
     pub fn keep_in(&mut self, folder: PathBuf) -> io::Result<()> {
-        let before = read(&folder)?.unwrap_or(0);
+        let written = record::read::<Written>(&folder.join(FILE))?.filter(|written| written.version == VERSION);
+        let before = written.map_or(0, |written| written.token);
         self.folder = Some(folder);
         if before >= self.seen {
             self.seen = before;
@@ -69,30 +68,7 @@ impl Fence {
 
     fn write(&self) -> io::Result<()> {
         let Some(folder) = &self.folder else { return Ok(()) };
-        let text = serde_json::to_vec(&Written { version: VERSION, token: self.seen }).map_err(io::Error::other)?;
-        replace_file(folder, FILE, &text)
-    }
-}
-
-/// The stored token; none if there is none, or it can't be read.
-fn read(folder: &std::path::Path) -> io::Result<Option<u64>> {
-    let mut text = Vec::new();
-    match File::open(folder.join(FILE)) {
-        Ok(file) => file.take(FILE_BYTES_MAX).read_to_end(&mut text)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-
-    match serde_json::from_slice::<Written>(&text) {
-        Ok(written) if written.version == VERSION => Ok(Some(written.token)),
-        Ok(written) => {
-            tracing::warn!(version = written.version, "ignoring {FILE}: unsupported version");
-            Ok(None)
-        }
-        Err(error) => {
-            tracing::warn!(%error, "cannot read {FILE}; accepting any fencing token");
-            Ok(None)
-        }
+        record::write(folder, FILE, &Written { version: VERSION, token: self.seen })
     }
 }
 

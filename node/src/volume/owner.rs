@@ -1,19 +1,17 @@
 //! The owner of a folder on the volume. A job that is recreated under the same name gets the same volume, and must know which
 //! data there isn't its own.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use tiderace_cluster::record;
 use tiderace_storage::create_directory;
-use tiderace_storage::replace_file;
 
 /// The file with the owner of the working directory.
 pub(crate) const WORK_OWNER_FILE: &str = "owner.json";
 /// The same for a folder with checkpoints, which may be the working directory itself.
 pub(crate) const CHECKPOINT_OWNER_FILE: &str = "checkpoints-owner.json";
-const FILE_BYTES_MAX: u64 = 4096;
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -26,32 +24,14 @@ struct Owner {
 /// Records in the file `name` that `folder` belongs to the job with this uid. If it was another job's, `forget` is called first,
 /// so that a crash in between calls it again. Without an owner the content counts as the job's own.
 pub(crate) fn take_over(folder: &Path, name: &str, uid: &str, forget: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    match read(folder, name)? {
-        Some(owner) if owner == uid => return Ok(()),
+    match record::read::<Owner>(&folder.join(name))?.filter(|owner| owner.version == VERSION) {
+        Some(owner) if owner.job_uid == uid => return Ok(()),
         Some(_) => forget()?,
         None => {}
     }
     create_directory(folder)?;
     let owner = Owner { version: VERSION, job_uid: uid.to_owned() };
-    replace_file(folder, name, &serde_json::to_vec(&owner).map_err(io::Error::other)?)
-}
-
-/// The recorded owner; `None` if missing or unreadable.
-fn read(folder: &Path, name: &str) -> io::Result<Option<String>> {
-    let mut text = Vec::new();
-    match File::open(folder.join(name)) {
-        Ok(file) => file.take(FILE_BYTES_MAX).read_to_end(&mut text)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-
-    match serde_json::from_slice::<Owner>(&text) {
-        Ok(owner) if owner.version == VERSION => Ok(Some(owner.job_uid)),
-        _ => {
-            tracing::warn!(folder = %folder.display(), "cannot read {name}; assuming that the directory belongs to this job");
-            Ok(None)
-        }
-    }
+    record::write(folder, name, &owner)
 }
 
 #[cfg(test)]
