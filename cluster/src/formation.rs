@@ -68,7 +68,8 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
 
         let is_formed = groups().next().is_some();
         if is_formed && context.failover_timeout.is_none() {
-            let reason = "was emptied or replaced: the other workers formed their Raft group when this worker had a different volume";
+            let reason =
+                "was emptied or replaced: the other workers formed their Raft group when this worker had a different volume";
             return Err(Volume::damage(&context.directory).unwrap_or_else(|| lost(context, reason)));
         }
 

@@ -288,7 +288,9 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             is_outsider = checked.is_err() && answer.greeting.readiness != Readiness::Starting;
             checked.map(|()| answer)
         }),
-        (Err(error @ RequestError::Certificate(_)), None) => Err(Error::PeerMismatch(format!("worker {ordinal} at {address}: {error}"))),
+        (Err(error @ RequestError::Certificate(_)), None) => {
+            Err(Error::PeerMismatch(format!("worker {ordinal} at {address}: {error}")))
+        }
         (Err(RequestError::Other(reason)), None) => {
             let mut state = peer.state();
             if state.answer.take().is_some() {

@@ -135,7 +135,8 @@ impl Volume {
 
         // The log comes first, so a recorded group without one proves a loss.
         let path = directory.join(&name);
-        let store = open_log(&path, random()?, Some(first_entry(group.volumes.len()))).map_err(|error| cannot_use(&path, &error))?;
+        let store =
+            open_log(&path, random()?, Some(first_entry(group.volumes.len()))).map_err(|error| cannot_use(&path, &error))?;
         if self.record.group.as_ref() != Some(group) {
             self.record.group = Some(group.clone());
             self.save().map_err(failed)?;

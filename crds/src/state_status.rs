@@ -152,6 +152,9 @@ pub struct Order {
     /// Another owner whose checkpoints the workers may take over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub take_over_from: Option<String>,
+    /// The checkpoint whose remaining copies the workers may resume from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resume_from_copies: Option<u64>,
     /// The IDs of `spec.restoreFrom`, if an earlier change has applied it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub applied_restores: Vec<String>,

@@ -479,6 +479,11 @@ pub struct Upgrade {
     #[schemars(length(min = 3, max = 317), regex(pattern = r"^[a-z0-9-]+/[a-z0-9.-]+$"))]
     pub take_over_from: Option<String>,
 
+    /// The number of a checkpoint whose copies the job may resume from after most of its volumes were lost. The error TR-5003 names
+    /// it. If the job has had a later checkpoint, the output since then repeats, and rows that webhooks have acknowledged are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resume_from_copies: Option<u64>,
+
     /// Seconds within which the workers must become ready. After that the Stalled condition reports the cause, and the operator
     /// keeps trying.
     #[serde(default = "progress_deadline_default")]
@@ -496,6 +501,7 @@ impl Default for Upgrade {
             mode: None,
             allow_dropped_state: None,
             take_over_from: None,
+            resume_from_copies: None,
             progress_deadline_seconds: progress_deadline_default(),
             rollback: Rollback::default(),
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tiderace_cluster::{LINK_TIMEOUT_DEFAULT, Peers};
 use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::runtime::defects::Defect;
 use tiderace_runner::copies::Copies;
 use tiderace_runner::group::{self, Absent, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Group};
 
@@ -104,6 +105,7 @@ impl Membership {
         config.link_timeout = link_timeout;
         config.peers = self.peers.take();
         config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
+        config.replaces_damaged_log = !Defect::KeepsDamagedRaftLog.is_on();
         config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
         config.absent = hosts;
@@ -162,12 +164,18 @@ fn addresses(config: &Config, ordinal: usize, pods: usize) -> Result<(Vec<String
         peers.split(',').map(|address| address.trim().to_owned()).collect()
     };
 
+    // A roster also has former workers. It may give two workers one address, until gossip tells where the other has gone.
+    if config.is_on_machines() {
+        addresses.truncate(workers);
+    }
+    let may_repeat = config.is_on_machines() && !Defect::TrustsStoredRoster.is_on();
+
     if !(workers..=pods).contains(&addresses.len()) {
         return Err(invalid(format!("expected {pods} addresses in --peers, found {}", addresses.len()), HINT));
     }
 
     let port = |(at, address): (usize, &String)| {
-        if addresses[..at].contains(address) {
+        if addresses[..at].contains(address) && !may_repeat {
             return Err(invalid(format!("--peers has the address '{address}' twice"), HINT));
         }
         let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).and_then(|(_, port)| port.parse().ok());
@@ -192,6 +200,7 @@ mod tests {
             ordinal: value("--ordinal").map(|ordinal| ordinal.parse().unwrap()),
             pod_name: value("--pod-name"),
             peers: value("--peers"),
+            address: value("--address"),
             ..Config::default()
         };
 
@@ -207,6 +216,12 @@ mod tests {
         assert_eq!((ordinal, addresses.join(" "), port), (1, "w-0.w:8444 w-1.w:8444".to_owned(), 8444));
         let (ordinal, _, port) = place("--workers 2 --pod-name my-job-1 --ordinal 0 --peers [::1]:71,b:72").unwrap();
         assert_eq!((ordinal, port), (0, 71));
+    }
+
+    #[test]
+    fn a_roster_may_have_outdated_addresses_and_former_workers() {
+        let (_, addresses, _) = place("--workers 3 --ordinal 1 --address c --peers a:1,c:1,c:1,d:1").unwrap();
+        assert_eq!(addresses, ["a:1", "c:1", "c:1"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::transfer::fault_of_size;
 /// Why no worker can follow `request`, if so.
 pub(crate) fn fault_of(request: &RescaleRequest) -> Option<String> {
     let has_no_id = || request.order.id.is_empty().then(|| "its order has no id".to_owned());
-    fault_of_size(request.workers, &request.order.absent).or_else(has_no_id)
+    fault_of_size(request.workers, request.order.previous_workers, &request.order.absent).or_else(has_no_id)
 }
 
 /// The rescale that came before this process started.

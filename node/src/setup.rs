@@ -43,7 +43,7 @@ pub(crate) fn order_of(config: &Config) -> Result<Option<StartOrder>, Diagnostic
     let Some(text) = config.start_order.as_deref().filter(|text| !text.is_empty()) else { return Ok(None) };
 
     let order: StartOrder = serde_json::from_str(text).map_err(|error| invalid(&error))?;
-    if let Some(why) = problem_with(&order.absent, config.workers.into()) {
+    if let Some(why) = problem_with(&order.absent, config.workers.into(), order.previous_workers as usize) {
         return Err(invalid(&why));
     }
 
@@ -178,7 +178,9 @@ impl<'a> Setup<'a> {
             }
             let version = found.map_or(0, |found| found.version);
             let stored = StoredState { checkpoint: version, is_remote: mirror.is_some(), copies };
-            membership.join(host, start, &config.work_directory, stored, orders.transfer.absent(), absent).map_err(one)?;
+            membership
+                .join(host, start, &config.work_directory, stored, orders.transfer.absent_workers(), absent)
+                .map_err(one)?;
         }
 
         let options = RunOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, config, cores, budget_bytes) };

@@ -51,7 +51,11 @@ pub struct StartOrder {
     /// IDs of restores that earlier orders have carried out, for the checkpoints to record.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub applied_restores: Vec<String>,
-    /// The workers that the start doesn't wait for. The others share their vnodes. Ignored by a job without failover.
+    /// The checkpoint whose copies the job may resume from, although too few volumes are left to confirm that it is the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resume_from_copies: Option<u64>,
+    /// The workers that the start doesn't wait for, also among those that a rescale removes. The others share their vnodes. Ignored
+    /// by a job without failover.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentWorker>,
 }

@@ -78,7 +78,7 @@ impl Default for Upgrade {
 
 impl From<Upgrade> for v1alpha1::Upgrade {
     fn from(Upgrade { mode, progress_deadline_seconds, rollback }: Upgrade) -> Self {
-        Self { mode: Some(mode), allow_dropped_state: None, take_over_from: None, progress_deadline_seconds, rollback }
+        Self { mode: Some(mode), progress_deadline_seconds, rollback, ..Self::default() }
     }
 }
 

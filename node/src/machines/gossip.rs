@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,9 +15,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::post;
 use serde::{Deserialize, Serialize};
+use tiderace_cluster::record;
 use tiderace_crds::admin::{PEER_NAME, WorkerState};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::sync::lock;
+use tiderace_storage::create_directory;
 use tokio::sync::watch;
 
 use super::missed::Missed;
@@ -72,15 +75,8 @@ pub(super) struct Gossip {
 impl Gossip {
     /// Reads the stored roster, and starts the thread that exchanges it.
     pub fn start(config: &Config, own: Own) -> Result<Arc<Self>> {
-        let Own { ordinal, workers, .. } = own;
-        let stored: Option<Roster> = transfer::read_json(&config.work_directory.join(FILE))?;
-        if ordinal >= workers && stored.as_ref().is_none_or(|stored| stored.agreement.is_none()) {
-            return Err(Diagnostic::new(
-                Code::InvalidConfig,
-                format!("the ordinal is {ordinal}, but the job has {workers} workers"),
-            )
-            .hint("number the workers from 0, or raise spec.replicas on all of them"));
-        }
+        let path = config.work_directory.join(FILE);
+        let stored: Roster = record::read(&path).map_err(|error| transfer::failed(&path, &error))?.unwrap_or_default();
 
         let gossip = Arc::new(Self {
             own,
@@ -91,15 +87,20 @@ impl Gossip {
             directory: config.work_directory.clone(),
             tls_directory: config.tls_directory.clone(),
             port: config.admin_port,
-            roster: Mutex::new(stored.unwrap_or_default()),
+            roster: Mutex::new(stored.clone()),
             state: Mutex::new(WorkerState::Starting),
             view: watch::Sender::new(View::Waiting("the other workers".to_owned())),
         });
 
         let own = gossip.clone();
-        let run = move || drop(own.run().map_err(|error| own.view.send_replace(View::Failed(error))));
+        let run = move || drop(own.run(stored).map_err(|error| own.view.send_replace(View::Failed(error))));
         std::thread::Builder::new().name("gossip".to_owned()).spawn(run).map_err(Diagnostic::internal)?;
         Ok(gossip)
+    }
+
+    /// Whether this host only hands its state over.
+    pub fn is_donor(&self) -> bool {
+        self.own.ordinal >= self.own.workers
     }
 
     pub fn routes(self: &Arc<Self>) -> Router {
@@ -122,15 +123,14 @@ impl Gossip {
         }
     }
 
-    fn run(&self) -> Result<()> {
+    /// `known` is the roster as it was read.
+    fn run(&self, mut known: Roster) -> Result<()> {
         let own = &self.own;
         let mut clients = BTreeMap::new();
-        let mut stored = Roster::default();
-        let mut sent = Instant::now();
+        let mut is_stored = true;
+        let mut sent: Option<Instant> = None;
 
-        // A new host learns first who has had its ordinal.
-        let is_new = lock(&self.roster).members.is_empty();
-        let mut seed_error = self.seed.as_ref().filter(|_| is_new).and_then(|seed| self.exchange(&mut clients, seed).err());
+        let mut seed_error = self.introduce(&mut clients)?;
         let before = lock(&self.roster).members.get(&own.ordinal).map(|member| member.missed.clone());
 
         let mut missed = Missed::new(self.share_delay, before.unwrap_or_default());
@@ -149,50 +149,97 @@ impl Gossip {
 
             roster.announce(own, missed.workers.clone());
             // A new start would wait for a worker that has just been lost.
-            let may_rebalance =
-                matches!(state, WorkerState::Starting | WorkerState::Running) && !missed.has_newly_silent(own.workers);
-            let agreed = roster.agree(own, may_rebalance);
+            let is_steady = is_stored && !missed.has_newly_silent(own.workers);
+            let last_agreement = roster.agreement.clone();
+            let agreed = roster.agree(own, is_steady && matches!(state, WorkerState::Starting | WorkerState::Running));
 
-            // Stored before anybody acts on it, so that no epoch is used twice.
-            let has_changed = roster != stored;
-            if has_changed {
-                transfer::write_json(&self.directory, FILE, &roster)?;
-                lock(&self.roster).merge(roster.clone());
-                stored.clone_from(&roster);
+            let has_changed = roster != known;
+            if has_changed || !is_stored {
+                is_stored = self.store(&roster, roster.agreement != last_agreement)?;
             }
+            if has_changed && !is_stored {
+                tracing::warn!("the volume is full; {FILE} is stored when it has room again");
+            }
+            lock(&self.roster).merge(roster.clone());
+            known.clone_from(&roster);
 
-            let is_due = has_changed || agreed.is_err();
-            let view = match (agreed, &seed_error) {
-                (Ok(agreement), _) => View::Agreed(agreement, roster.hosts(own.workers)),
-                (Err(_), Some(error)) if roster.members.len() == 1 => View::Waiting(format!("the host in --join ({error})")),
+            let interval = QUIET_INTERVAL.min(self.share_delay / EXCHANGES_PER_DELAY);
+            let is_due = has_changed || agreed.is_err() || sent.is_none_or(|sent| sent.elapsed() >= interval);
+            self.show(match (agreed, &seed_error) {
+                (Ok(agreement), _) => View::Agreed(agreement, roster.hosts()),
+                (Err(_), Some(error)) if roster.members.len() == 1 => awaiting_seed(error),
                 (Err(what), _) => View::Waiting(what),
-            };
-            self.view.send_if_modified(|known| std::mem::replace(known, view.clone()) != view);
+            });
 
-            if is_due || sent.elapsed() >= QUIET_INTERVAL.min(self.share_delay / EXCHANGES_PER_DELAY) {
-                let others = || roster.members.iter().filter(|(worker, _)| **worker != own.ordinal);
-                let mut hosts = Vec::from_iter(BTreeSet::from_iter(others().map(|(_, member)| &member.host).chain(&self.seed)));
-                // A new start must not wait for the timeouts of those that it leaves out.
-                hosts.sort_by_key(|host| others().any(|(worker, of)| of.host == **host && missed.workers.contains(worker)));
-
-                for host in hosts.into_iter().filter(|host| **host != own.host) {
-                    let reply = self.exchange(&mut clients, host);
-                    // While the job stands still, it may need any worker that answers.
-                    let is_working = |reply: &Message| reply.state == WorkerState::Running || state != WorkerState::Running;
-                    for (worker, _) in others().filter(|(_, member)| member.host == *host) {
-                        let own_reply = reply.as_ref().ok().filter(|reply| reply.ordinal == *worker);
-                        missed.note(*worker, own_reply.map(is_working), Instant::now());
-                    }
-                    if self.seed.as_ref() == Some(host) {
-                        seed_error = reply.err();
-                    }
-                }
-
-                sent = Instant::now();
+            if is_due {
+                seed_error = self.exchange_with_all(&mut clients, &roster, &mut missed);
+                sent = Some(Instant::now());
             }
 
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// A host without a roster learns first who has had its ordinal. Returns why the seed has not answered, if so.
+    fn introduce(&self, clients: &mut BTreeMap<String, Client>) -> Result<Option<String>> {
+        let Own { ordinal, workers, .. } = self.own;
+        let is_member = || lock(&self.roster).members.contains_key(&ordinal);
+        loop {
+            let seed_error = self.seed.as_ref().filter(|_| !is_member()).and_then(|seed| self.exchange(clients, seed).err());
+            if !self.is_donor() || is_member() {
+                return Ok(seed_error);
+            }
+
+            let Some(error) = seed_error else {
+                let message = format!("the ordinal is {ordinal}, but the job has {workers} workers");
+                return Err(Diagnostic::new(Code::InvalidConfig, message)
+                    .hint("number the workers from 0, or raise spec.replicas on all of them"));
+            };
+            self.show(awaiting_seed(&error));
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns false if the volume is full, as only a worker that goes on can make room. But a start that this worker `has_proposed`
+    /// must be stored before anybody acts on it, so that no epoch is used twice.
+    fn store(&self, roster: &Roster, has_proposed: bool) -> Result<bool> {
+        match create_directory(&self.directory).and_then(|()| record::write(&self.directory, FILE, roster)) {
+            Ok(()) => Ok(true),
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) && !has_proposed => Ok(false),
+            Err(error) => Err(transfer::failed(&self.directory.join(FILE), &error)),
+        }
+    }
+
+    fn show(&self, view: View) {
+        self.view.send_if_modified(|known| std::mem::replace(known, view.clone()) != view);
+    }
+
+    /// Notes which workers answer. Returns why the seed has not, if so.
+    fn exchange_with_all(&self, clients: &mut BTreeMap<String, Client>, roster: &Roster, missed: &mut Missed) -> Option<String> {
+        let own = &self.own;
+        let state = *lock(&self.state);
+        let others = || roster.members.iter().filter(|(worker, _)| **worker != own.ordinal);
+        let mut hosts = Vec::from_iter(BTreeSet::from_iter(others().map(|(_, member)| &member.host).chain(&self.seed)));
+        // A new start must not wait for the timeouts of those that it leaves out.
+        hosts.sort_by_key(|host| others().any(|(worker, of)| of.host == **host && missed.workers.contains(worker)));
+
+        let mut seed_error = None;
+        for host in hosts {
+            // This worker may have got the address of a lost one.
+            let reply = (*host != own.host).then(|| self.exchange(clients, host)).transpose();
+            let answer = reply.as_ref().ok().and_then(Option::as_ref);
+
+            // While the job stands still, it may need any worker that answers.
+            let is_working = |answer: &Message| answer.state == WorkerState::Running || state != WorkerState::Running;
+            for (worker, _) in others().filter(|(_, member)| member.host == *host) {
+                missed.note(*worker, answer.filter(|answer| answer.ordinal == *worker).map(is_working), Instant::now());
+            }
+            if self.seed.as_ref() == Some(host) {
+                seed_error = reply.err();
+            }
+        }
+
+        seed_error
     }
 
     /// Whether the sender is an older process with this one's ordinal.
@@ -211,5 +258,58 @@ impl Gossip {
         clients.insert(host.to_owned(), client);
         lock(&self.roster).merge(reply.roster.clone());
         Ok(reply)
+    }
+}
+
+fn awaiting_seed(error: &str) -> View {
+    View::Waiting(format!("the host in --join ({error})"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::path::Path;
+
+    use super::*;
+
+    fn own(ordinal: usize, definition: &str) -> Own {
+        Own { ordinal, workers: 1, host: "127.0.0.1".to_owned(), definition: definition.to_owned(), restores: false }
+    }
+
+    /// What a host without a seed concludes from its working directory.
+    async fn first_view(directory: &Path, own: Own) -> View {
+        let config = Config { work_directory: directory.to_owned(), ..Config::default() };
+        let mut views = Gossip::start(&config, own).unwrap().view.subscribe();
+        views.wait_for(|view| !matches!(view, View::Waiting(_))).await.unwrap().clone()
+    }
+
+    #[tokio::test]
+    async fn a_damaged_roster_is_set_aside() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join(FILE), "{").unwrap();
+        assert!(matches!(first_view(folder.path(), own(0, "a")).await, View::Agreed(..)));
+    }
+
+    #[tokio::test]
+    async fn a_host_that_nobody_knows_needs_the_ordinal_of_a_worker() {
+        let folder = tempfile::tempdir().unwrap();
+        let view = first_view(folder.path(), own(1, "a")).await;
+        assert!(matches!(&view, View::Failed(error) if error.message.contains("the ordinal is 1")), "{view:?}");
+    }
+
+    #[tokio::test]
+    async fn a_host_with_a_full_volume_resumes_its_start_but_proposes_none() {
+        let mut roster = Roster::default();
+        roster.announce(&own(0, "a"), BTreeSet::new());
+        roster.agree(&own(0, "a"), true).unwrap();
+        roster.announce(&own(0, "taken back"), BTreeSet::new());
+
+        for (definition, resumes) in [("a", true), ("b", false)] {
+            let folder = tempfile::tempdir().unwrap();
+            record::write(folder.path(), FILE, &roster).unwrap();
+            std::os::unix::fs::symlink("/dev/full", folder.path().join(format!("{FILE}.new"))).unwrap();
+            let view = first_view(folder.path(), own(0, definition)).await;
+            assert_eq!(matches!(view, View::Agreed(..)), resumes, "{view:?}");
+        }
     }
 }

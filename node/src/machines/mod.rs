@@ -85,7 +85,7 @@ impl Machines {
         let Some((agreement, hosts)) = agreed.transpose()? else { return Ok(None) };
 
         let this = Self { gossip, order, peer_port: config.peer_port.unwrap_or(PEER_PORT) };
-        let RescaleRequest { epoch, workers, order, .. } = this.request(&agreement, &hosts);
+        let RescaleRequest { epoch, workers, order, .. } = this.request(&agreement);
         config.start_order = Some(serde_json::to_string(&order).map_err(Diagnostic::internal)?);
         config.workers = workers as u16;
         config.deploy_epoch = epoch;
@@ -94,17 +94,18 @@ impl Machines {
     }
 
     /// What the operator would ask for.
-    fn request(&self, agreement: &Agreement, hosts: &[String]) -> RescaleRequest {
-        let Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance } = agreement;
+    fn request(&self, agreement: &Agreement) -> RescaleRequest {
+        let Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance, previous_workers } = agreement;
         let mut order = if *is_rebalance { StartOrder::new("", StatePolicy::Keep) } else { self.order.clone() };
         order.id = hash_of(&[definition, &ordered_in.to_string()]);
-        order.previous_workers = hosts.len() as u32;
+        order.previous_workers = *previous_workers as u32;
         order.has_volume = true;
         order.expects_state = lock(&self.gossip.roster).checkpointed.is_some() && order.state == StatePolicy::Keep;
 
         // The next worker is its usual standby.
+        let pods = agreement.pods();
         let with_host = |worker: &usize| {
-            let host = (1..*workers).map(|step| (worker + step) % workers).find(|next| !absent.contains(next))?;
+            let host = (1..pods).map(|step| (worker + step) % pods).find(|next| next < workers && !absent.contains(next))?;
             Some(AbsentWorker::new(*worker as u32, host as u32))
         };
         order.absent = absent.iter().filter_map(with_host).collect();
@@ -142,8 +143,10 @@ impl Machines {
                         group.set_addresses(&addresses(&hosts, self.peer_port));
                     }
                 }
-                View::Agreed(agreement, hosts) => return move_on(&host, self.request(&agreement, &hosts)).await,
+                View::Agreed(agreement, _) => return move_on(&host, self.request(&agreement)).await,
                 View::Failed(error) => break error,
+                // Whoever removes a host stops it, or starts it with the next job file.
+                View::Waiting(_) if self.gossip.is_donor() => {}
                 View::Waiting(_) => {
                     break Diagnostic::new(Code::PeerMismatch, "the other workers have agreed on a later start of the job")
                         .hint("start this worker again, with their job file and program");
@@ -214,6 +217,7 @@ fn order_of(config: &Config, file: &JobFile) -> Result<StartOrder> {
     if policy != StatePolicy::Keep {
         order.state = policy;
     }
+    order.resume_from_copies = spec["upgrade"]["resumeFromCopies"].as_u64().or(order.resume_from_copies);
 
     Ok(order)
 }

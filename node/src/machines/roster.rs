@@ -28,12 +28,15 @@ pub(super) struct Agreement {
     pub epoch: u64,
     pub definition: String,
     pub workers: usize,
-    /// The workers that it doesn't wait for, and that get no vnodes.
+    /// The workers and donors that it doesn't wait for, and that get no vnodes.
     pub absent: BTreeSet<usize>,
     /// The epoch in which its start order was first given.
     pub ordered_in: u64,
     /// The order only moves vnodes, or follows the tables of a copied database.
     pub is_rebalance: bool,
+    /// How many workers' volumes may hold the state that the order starts from.
+    #[serde(default)]
+    pub previous_workers: usize,
 }
 
 /// The newest start that has had a checkpoint.
@@ -65,6 +68,13 @@ pub(super) struct Roster {
     pub checkpointed: Option<Checkpointed>,
 }
 
+impl Agreement {
+    /// The number of workers, with the donors.
+    pub fn pods(&self) -> usize {
+        self.workers.max(self.previous_workers)
+    }
+}
+
 impl Roster {
     pub fn merge(&mut self, other: Self) {
         for (ordinal, member) in other.members.into_iter().filter(|(ordinal, _)| *ordinal < WORKERS_MAX) {
@@ -94,11 +104,20 @@ impl Roster {
         }
 
         let current = self.agreement.clone().filter(|agreement| agreement.definition == own.definition);
-        let is_committed = |order: &Agreement| self.checkpointed.is_some_and(|newest| newest.epoch >= order.ordered_in);
+        if current.as_ref().is_some_and(|current| own.ordinal >= current.pods()) {
+            return Err(format!("a rescale that adds worker {} again; the job no longer needs this host", own.ordinal));
+        }
+
+        let is_committed = |order: &Agreement| self.is_committed(order);
         let is_done = |order: &Agreement| order.is_rebalance || is_committed(order);
-        let may_leave_out = self.has_failover(own.workers) && (!own.restores || current.as_ref().is_some_and(is_done));
-        let absent = self.absent(own.workers, current.as_ref()).filter(|_| may_leave_out);
-        let absent = absent.or_else(|| Some(current.as_ref()?.absent.clone())).unwrap_or_default();
+        let volumes = self.volumes();
+        let pods = own.workers.max(volumes);
+        let absent_before = current.as_ref().map(|current| BTreeSet::from_iter(current.absent.range(..pods).copied()));
+
+        let has_failover = self.checkpointed.is_some_and(|newest| newest.has_failover);
+        let may_leave_out = has_failover && (!own.restores || current.as_ref().is_some_and(is_done));
+        let absent = self.absent(own.workers, pods, current.as_ref()).filter(|_| may_leave_out);
+        let absent = absent.or_else(|| absent_before.clone()).unwrap_or_default();
         let present = || self.members.range(..own.workers).filter(|(worker, _)| !absent.contains(worker));
         let first = present().next().map_or(0, |(worker, _)| *worker);
 
@@ -123,21 +142,23 @@ impl Roster {
         let may_rebalance = may_rebalance && !current.as_ref().is_some_and(has_finished);
 
         // An order that is repeated may turn out to have had a checkpoint, and then moves nothing.
-        let is_balanced =
-            |current: &Agreement| current.absent == absent && (current.ordered_in == current.epoch || !is_committed(current));
+        let is_balanced = |current: &Agreement| {
+            absent_before.as_ref() == Some(&absent) && (current.ordered_in == current.epoch || !is_committed(current))
+        };
         let epoch = self.next_epoch(own.ordinal);
-        let (ordered_in, is_rebalance) = match (current, awaited) {
+        let (ordered_in, is_rebalance, previous_workers) = match (current, awaited) {
             (Some(current), awaited) if awaited.is_some() || is_balanced(&current) || !may_rebalance => return Ok(current),
-            (Some(current), _) if is_done(&current) => (epoch, true),
+            (Some(current), _) if is_done(&current) => (epoch, true, volumes),
             // What it was to do with the state is still to be done.
-            (Some(current), _) => (current.ordered_in, false),
+            (Some(current), _) => (current.ordered_in, false, current.previous_workers),
             (None, Some(awaited)) => return Err(awaited),
-            (None, None) => (epoch, false),
+            (None, None) => (epoch, false, volumes),
         };
 
         let definition = own.definition.clone();
         let workers = own.workers;
-        Ok(self.agreement.insert(Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance }).clone())
+        let agreement = Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance, previous_workers };
+        Ok(self.agreement.insert(agreement).clone())
     }
 
     /// Proposes to repeat the start of `epoch` with a new order, unless another has followed it.
@@ -147,6 +168,8 @@ impl Roster {
             agreement.epoch = next;
             agreement.ordered_in = next;
             agreement.is_rebalance = true;
+            agreement.previous_workers = agreement.workers;
+            agreement.absent.retain(|worker| *worker < agreement.workers);
         }
     }
 
@@ -155,33 +178,40 @@ impl Roster {
         step.saturating_mul(EPOCH_STEP).saturating_add(proposer as u64)
     }
 
-    /// Whether the others can get at a worker's state. A change of their number must be recorded on all volumes.
-    fn has_failover(&self, workers: usize) -> bool {
-        self.checkpointed.is_some_and(|newest| newest.has_failover && newest.workers == workers)
-            && self.agreement.as_ref().is_some_and(|agreement| agreement.workers == workers)
+    fn is_committed(&self, order: &Agreement) -> bool {
+        self.checkpointed.is_some_and(|newest| newest.epoch >= order.ordered_in)
     }
 
-    /// The workers that most others miss, and the absent ones that have yet to get the job. `None` unless the rest can run it.
-    fn absent(&self, workers: usize, current: Option<&Agreement>) -> Option<BTreeSet<usize>> {
-        let members = || self.members.range(..workers);
+    /// How many workers' volumes may hold the job's state now.
+    fn volumes(&self) -> usize {
+        match &self.agreement {
+            Some(agreement) if self.is_committed(agreement) => agreement.workers,
+            Some(agreement) => agreement.pods().max(self.checkpointed.map_or(0, |newest| newest.workers)),
+            None => self.hosts().len(),
+        }
+    }
+
+    /// Those of the `pods` that most workers of the last checkpoint miss, and the absent ones that have yet to get the job. `None`
+    /// unless the rest are a majority both before and after a change to so many `workers`.
+    fn absent(&self, workers: usize, pods: usize, current: Option<&Agreement>) -> Option<BTreeSet<usize>> {
+        let before = self.checkpointed?.workers;
         let is_absent = |(worker, member): &(&usize, &Member)| {
-            2 * members().filter(|(_, other)| other.missed.contains(worker)).count() > workers
+            2 * self.members.range(..before).filter(|(_, other)| other.missed.contains(worker)).count() > before
                 || current.is_some_and(|current| current.absent.contains(worker) && member.definition != current.definition)
         };
-        let absent = BTreeSet::from_iter(members().filter(is_absent).map(|(worker, _)| *worker));
-        let rest = (0..workers).filter(|worker| !absent.contains(worker));
-        (2 * absent.len() < workers && is_quorum(workers, rest)).then_some(absent)
+
+        // Nobody has a copy of a worker that is being added.
+        let candidates = self.members.range(..pods).filter(|(worker, _)| !(before..workers).contains(*worker));
+        let absent = BTreeSet::from_iter(candidates.filter(is_absent).map(|(worker, _)| *worker));
+        let has_majority = |size: usize| {
+            2 * absent.range(..size).count() < size && is_quorum(size, (0..size).filter(|worker| !absent.contains(worker)))
+        };
+        [before, workers, pods].into_iter().all(has_majority).then_some(absent)
     }
 
-    /// By ordinal: the hosts of the workers, and of former ones until one has passed its host on.
-    pub fn hosts(&self, workers: usize) -> Vec<String> {
-        let mut hosts = Vec::new();
-        while let Some(member) =
-            self.members.get(&hosts.len()).filter(|next| hosts.len() < workers || !hosts.contains(&next.host))
-        {
-            hosts.push(member.host.clone());
-        }
-        hosts
+    /// By ordinal, also of former workers. Two may have the same host, if one of them has moved or is lost.
+    pub fn hosts(&self) -> Vec<String> {
+        (0..).map_while(|worker| Some(self.members.get(&worker)?.host.clone())).collect()
     }
 }
 
@@ -285,11 +315,8 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_a_rescale_and_a_restore_wait_for_the_missing() {
+    fn a_minority_and_a_restore_wait_for_the_missing() {
         assert!(start(&mut running(true), &[DOWN, "b", DOWN])[0].is_err());
-        let mut rosters = running(true);
-        rosters.push(Roster::default());
-        assert!(start(&mut rosters, &["b", "b", DOWN, "b"]).iter().all(Result::is_err));
 
         let mut roster = running(true).remove(1);
         for at in [0, 1] {
@@ -326,13 +353,47 @@ mod tests {
     }
 
     #[test]
-    fn a_former_worker_is_forgotten_when_another_takes_its_host() {
-        let mut roster = Roster::default();
-        for at in 0..3 {
-            roster.announce(&own(at, 3, "a"), BTreeSet::new());
+    fn a_majority_adds_a_host_without_a_lost_one() {
+        let mut rosters = running(true);
+        rosters.push(Roster::default());
+        assert_eq!(start(&mut rosters, &["b", "b", DOWN, "b"]), vec![Ok(200); 3]);
+        assert_eq!(order(&rosters[3]), (vec![2], 200, false));
+        assert_eq!(rosters[3].agreement.as_ref().unwrap().previous_workers, 3);
+    }
+
+    #[test]
+    fn a_majority_removes_a_lost_host_and_then_forgets_its_volume() {
+        let mut roster = running(true).remove(1);
+        let agree = |roster: &mut Roster, workers: usize, definition: &str, missed: &[usize]| {
+            for at in 0..2 {
+                roster.announce(&own(at, workers, definition), missed.iter().copied().collect());
+            }
+            let agreement = roster.agree(&own(0, workers, definition), true).unwrap();
+            (agreement.epoch, agreement.previous_workers, Vec::from_iter(agreement.absent))
+        };
+
+        // It is lost during the rescale.
+        assert_eq!(agree(&mut roster, 2, "b", &[]), (200, 3, vec![]));
+        assert_eq!(agree(&mut roster, 2, "b", &[2]), (300, 3, vec![2]));
+
+        checkpoint(&mut roster, true);
+        assert_eq!(agree(&mut roster, 2, "b", &[2]), (400, 2, vec![]));
+        assert!(roster.agree(&own(2, 2, "b"), true).is_err_and(|what| what.contains("no longer needs this host")));
+
+        // One of two is no majority.
+        checkpoint(&mut roster, true);
+        assert_eq!(agree(&mut roster, 1, "c", &[1, 2]), (500, 2, vec![]));
+    }
+
+    #[test]
+    fn a_host_that_is_switched_off_after_its_removal_moves_nothing() {
+        let mut rosters = running(true);
+        assert_eq!(start(&mut rosters, &["b"; 2]), vec![Ok(200); 2]);
+        let roster = &mut rosters[0];
+        checkpoint(roster, true);
+        for at in 0..2 {
+            roster.announce(&own(at, 2, "b"), [2].into());
         }
-        assert_eq!(roster.hosts(2), ["host-0", "host-1", "host-2"]);
-        roster.announce(&Own { ordinal: 1, ..own(2, 2, "a") }, BTreeSet::new());
-        assert_eq!(roster.hosts(2), ["host-0", "host-2"]);
+        assert_eq!(roster.agree(&own(0, 2, "b"), true).unwrap().epoch, 200);
     }
 }

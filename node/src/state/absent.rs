@@ -8,9 +8,11 @@ use std::thread::{self, Builder};
 use tiderace_crds::admin::StopMode;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote};
+use tiderace_runner::copies::Recovery;
 use tiderace_runner::group::PreparedBucket;
 use tiderace_runner::order::Outcome;
 
+use super::copies::check_consent;
 use super::ordered::{Ordered, Place, decision};
 use super::{Context, Problems, one};
 use crate::config::Config;
@@ -27,7 +29,9 @@ pub(super) fn hosted(job: &Context<'_>, ordered: &Ordered<'_>) -> Vec<(usize, Pa
     let work = &job.config.work_directory;
     // What an earlier process has left only takes space.
     let _absent = std::fs::remove_dir_all(work.join(DOWNLOADS_DIRECTORY));
-    let own = ordered.transfer.absent().into_iter().filter(|(_, host)| *host == job.ordinal);
+    // With a bucket, worker 0 stands in for absent donors.
+    let absent = if is_remote(ordered.directory) { ordered.transfer.absent_workers() } else { ordered.transfer.absent() };
+    let own = absent.into_iter().filter(|(_, host)| *host == job.ordinal);
 
     let open = |(worker, _): (usize, usize)| {
         let work = match is_remote(ordered.directory) {
@@ -62,9 +66,11 @@ pub(super) fn start_with<T>(
     hosted: &[(usize, PathBuf, Arc<Transfer>)],
     own: impl FnOnce() -> Result<T, Problems>,
 ) -> Result<(T, BTreeMap<usize, PreparedBucket>), Problems> {
-    let mut copied = hosted.iter().filter(|_| !is_remote(ordered.directory));
-    copied.try_for_each(|(worker, ..)| ordered.transfer.recover_absent(&job.copies, *worker)).map_err(one)?;
+    if !is_remote(ordered.directory) {
+        recover(job, ordered, hosted).map_err(one)?;
+    }
 
+    let hosted = Vec::from_iter(hosted.iter().filter(|(worker, ..)| *worker < job.shape.workers));
     let end_waits = |_: &Problems| _ = hosted.is_empty() || job.host.stop(None, StopMode::Cancel);
     let (own, others) = thread::scope(|scope| {
         let spawn = |(worker, work, transfer)| {
@@ -87,6 +93,21 @@ pub(super) fn start_with<T>(
     let own = own?;
     let buckets = others.into_iter().collect::<Result<Vec<_>, _>>()?;
     Ok((own, hosted.iter().zip(buckets).filter_map(|((worker, ..), bucket)| Some((*worker, bucket?))).collect()))
+}
+
+/// Makes the copies of the `hosted` workers current, and offers those of donors, which have no other part in the start.
+fn recover(job: &Context<'_>, ordered: &Ordered<'_>, hosted: &[(usize, PathBuf, Arc<Transfer>)]) -> Result<(), Diagnostic> {
+    let consent = |error| check_consent(Some(ordered.order), ordered.transfer, error);
+    let recovery = Recovery { consent: &consent, ..Recovery::default() };
+    for (worker, work, transfer) in hosted {
+        if !ordered.transfer.recover_absent(&job.copies, *worker, recovery)? {
+            // Its copy here may be outdated, so it offers a folder that doesn't exist.
+            transfer.donate(&job.config.work_directory.join(DOWNLOADS_DIRECTORY));
+        } else if *worker >= job.shape.workers {
+            transfer.donate(&folders::base(work, ordered.directory, *worker, job.shape.workers));
+        }
+    }
+    Ok(())
 }
 
 fn start(job: &Context<'_>, ordered: &Ordered<'_>, worker: usize, work: &Path) -> Result<Option<PreparedBucket>, Problems> {

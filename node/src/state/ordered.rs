@@ -236,9 +236,9 @@ fn starting<'a>(
         secrets: &job.given.secrets,
         planner: job.planner(),
         shape: job.shape,
-        absent: transfer.absent().into_keys().collect(),
+        absent: transfer.absent_workers().into_keys().collect(),
         pods: transfer.pods(),
-        scratch: scratch(job, first, &transfer.absent()),
+        scratch: scratch(job, first, &transfer.absent_workers()),
         previous: previous.map(|(given, file)| PreviousJob::new(planning::planner(&file, &given, 1), file.sql)),
         moved: moved.unwrap_or(Move::None),
         was_checkpointed: job.was_checkpointed(),
@@ -273,7 +273,7 @@ fn agree(
     transfer.set_rewriter(Rewriter {
         planner: job.planner(),
         sql: job.file.sql.clone(),
-        scratch: scratch(job, first, &transfer.absent()),
+        scratch: scratch(job, first, &transfer.absent_workers()),
     });
 
     let agreed = match place {

@@ -16,22 +16,25 @@ pub(crate) fn hosts_of(absent: &[AbsentWorker]) -> Hosts {
 }
 
 /// Why no job can have these workers, if so.
-pub(crate) fn fault_of_size(workers: u32, absent: &[AbsentWorker]) -> Option<String> {
+pub(crate) fn fault_of_size(workers: u32, previous_workers: u32, absent: &[AbsentWorker]) -> Option<String> {
     if !(1..=WORKERS_MAX).contains(&workers) {
         return Some(format!("expected 1 to {WORKERS_MAX} workers, found {workers}"));
     }
-    problem_with(absent, workers as usize)
+    problem_with(absent, workers as usize, previous_workers as usize)
 }
 
 /// Why a job of this many `workers` can't run without the `absent` ones, if so.
-pub(crate) fn problem_with(absent: &[AbsentWorker], workers: usize) -> Option<String> {
+pub(crate) fn problem_with(absent: &[AbsentWorker], workers: usize, previous_workers: usize) -> Option<String> {
     let hosts = hosts_of(absent);
-    let is_wrong = |(worker, host): &(&usize, &usize)| **worker >= workers || **host >= workers || hosts.contains_key(host);
+    let pods = workers.max(previous_workers).min(WORKERS_MAX as usize);
+    let is_wrong = |(worker, host): &(&usize, &usize)| **worker >= pods || **host >= workers || hosts.contains_key(host);
     if let Some((worker, host)) = hosts.iter().find(is_wrong) {
         return Some(format!("worker {host} cannot do the work of worker {worker} among {workers} workers"));
     }
-    let is_too_few = !hosts.is_empty() && (workers < WORKERS_MIN || 2 * hosts.len() >= workers);
-    is_too_few.then(|| format!("{} absent workers of {workers} leave no majority", hosts.len()))
+
+    let count = hosts.range(..workers).count();
+    let is_too_few = count > 0 && (workers < WORKERS_MIN || 2 * count >= workers);
+    is_too_few.then(|| format!("{count} absent workers of {workers} leave no majority"))
 }
 
 impl Transfer {
@@ -40,8 +43,14 @@ impl Transfer {
         self.absent.get_or_init(|| absent);
     }
 
+    /// With the absent donors.
     pub fn absent(&self) -> Hosts {
         self.absent.get().cloned().unwrap_or_default()
+    }
+
+    /// Those that the job goes on with.
+    pub fn absent_workers(&self) -> Hosts {
+        self.absent().into_iter().filter(|(worker, _)| *worker < self.workers).collect()
     }
 
     /// A client for the pod that has a worker's part in the start.
@@ -106,11 +115,14 @@ mod tests {
             (&[(0, 2), (4, 2)], 5, ""),
             (&[(0, 1)], 2, "no majority"),
             (&[(0, 2), (1, 2)], 4, "no majority"),
-            (&[(3, 2)], 3, "cannot do the work"),
+            (&[(4, 2)], 3, "cannot do the work"),
+            (&[(3, 0)], 3, ""),
+            (&[(3, 0)], 1, ""),
+            (&[(1, 3)], 3, "cannot do the work"),
             (&[(0, 1), (1, 2)], 5, "cannot do the work"),
         ] {
             let absent = Vec::from_iter(pairs.iter().map(|(worker, host)| AbsentWorker::new(*worker, *host)));
-            let problem = problem_with(&absent, workers).unwrap_or_default();
+            let problem = problem_with(&absent, workers, 4).unwrap_or_default();
             assert!(problem.contains(expected) && problem.is_empty() == expected.is_empty(), "{pairs:?}: {problem}");
         }
     }

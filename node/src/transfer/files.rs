@@ -6,6 +6,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
+use tiderace_cluster::record;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_storage::{FileName, sync_directory};
 
@@ -74,16 +75,14 @@ pub(super) fn read_chunk(root: &Path, path: &str, offset: u64) -> Result<Vec<u8>
     read().map_err(|error: io::Error| failed(&path, &error))
 }
 
-/// `None` if the file is missing.
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
-    let Some(file) = if_found(File::open(path)).map_err(|error| failed(path, &error))? else { return Ok(None) };
-    serde_json::from_reader(io::BufReader::new(file.take(MESSAGE_BYTES_MAX as u64))).map_err(|error| failed(path, &error))
+/// `None` if the file is missing or damaged.
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    record::read(path).map_err(|error| failed(path, &error))
 }
 
 /// Replaces a file atomically. It is durable when this returns.
-pub(crate) fn write_json(folder: &Path, name: &str, value: &impl serde::Serialize) -> Result<()> {
-    let bytes = serde_json::to_vec(value).map_err(Diagnostic::internal)?;
-    let written = tiderace_storage::create_directory(folder).and_then(|()| tiderace_storage::replace_file(folder, name, &bytes));
+pub(super) fn write_json(folder: &Path, name: &str, value: &impl serde::Serialize) -> Result<()> {
+    let written = tiderace_storage::create_directory(folder).and_then(|()| record::write(folder, name, value));
     written.map_err(|error| failed(&folder.join(name), &error))
 }
 

@@ -329,7 +329,8 @@ impl Gathered<'_> {
         let fetch = |worker: usize, watcher: Watcher<'_>| {
             if is_wanted(worker) && !lock(&volumes.fetched).contains(&worker) {
                 transfer.fetch(worker, &volumes.folder, selection, &stored.volumes()[worker], watcher)?;
-                if worker >= transfer.workers {
+                // Pins have no copies.
+                if worker >= transfer.workers && !transfer.absent().contains_key(&worker) {
                     transfer.take_over_pins(worker, watcher)?;
                 }
                 lock(&volumes.fetched).extend(matches!(selection, Selection::Tables(_)).then_some(worker));

@@ -39,7 +39,6 @@ use tiderace_runner::copies::Copies;
 pub(crate) use self::absent::{fault_of_size, hosts_of, problem_with};
 pub(crate) use self::client::{Client, Server};
 pub use self::files::{failed, if_found};
-pub(crate) use self::files::{read_json, write_json};
 pub(crate) use self::gather::Lead;
 pub(crate) use self::peers::Hosts;
 pub(crate) use self::rewrite::Rewriter;
@@ -92,7 +91,8 @@ pub(crate) struct Transfer {
     is_download: AtomicBool,
     checkpoints: Mutex<Option<Checkpoints>>,
     announcement: Mutex<Option<Announcement>>,
-    copies: OnceLock<Arc<Copies>>,
+    /// With the directory of this worker's checkpoint folders.
+    copies: OnceLock<(Arc<Copies>, PathBuf)>,
     /// The workers that the start doesn't wait for.
     absent: OnceLock<Hosts>,
     /// The parts of those whose work this pod does.
@@ -144,9 +144,10 @@ impl Transfer {
         }
     }
 
-    /// The number of workers, with the donors.
+    /// The number of workers, with the donors. With a bucket, worker 0 stands in for the first absent donor and all after it.
     pub fn pods(&self) -> usize {
-        self.peers.count()
+        let absent_donor = self.absent().into_keys().find(|worker| *worker >= self.workers);
+        absent_donor.filter(|_| self.is_download.load(Ordering::Relaxed)).unwrap_or(self.peers.count())
     }
 
     /// Lets the other workers read the checkpoint folders in `base`. The caller holds the lock of the working directory.

@@ -16,6 +16,8 @@ use crate::host::Host;
 const ADDRESS_HEADER: &str = "tiderace-worker-address";
 /// Request header with the ordinal of the absent worker for which a pod is to answer.
 pub(super) const ABSENT_HEADER: &str = "tiderace-absent-worker";
+/// Request header with the ordinal of the worker that is called. On plain machines, another may have got its address.
+pub(super) const CALLED_HEADER: &str = "tiderace-called-worker";
 
 /// By the ordinal of an absent worker, the one that does its work.
 pub(crate) type Hosts = BTreeMap<usize, usize>;
@@ -47,7 +49,12 @@ impl Peers {
             };
             let port = config.transfer_port.unwrap_or(config.admin_port);
             let server = Server::of_host(address.rsplit_once(':')?.0, port, PEER_NAME, &config.tls_directory);
-            Some(Server { label: format!("worker {worker}"), headers: headers.clone(), ..server })
+
+            let mut headers = headers.clone();
+            if config.is_on_machines() {
+                headers.insert(CALLED_HEADER, worker.into());
+            }
+            Some(Server { label: format!("worker {worker}"), headers, ..server })
         };
         Self((0..pods).map(server).collect())
     }

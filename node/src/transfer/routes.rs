@@ -31,7 +31,7 @@ use super::absent::fault_of_size;
 use super::client::{CHECKSUM_HEADER, checksum};
 use super::files::{self, MESSAGE_BYTES_MAX};
 use super::gather::{Selection, folders_in, volume_lost};
-use super::peers::ABSENT_HEADER;
+use super::peers::{ABSENT_HEADER, CALLED_HEADER};
 use super::pins::PinRequest;
 use super::prefetch::Question;
 use super::wait::Fault;
@@ -42,6 +42,7 @@ pub(super) const COMMITTED: &str = "/v1/transfer/committed";
 pub(super) const EXPECTED_IMPORTS: &str = "/v1/transfer/running/imports";
 pub(super) const RUNNING_VNODES: &str = "/v1/transfer/running/vnodes";
 pub(super) const COPIES: &str = "/v1/transfer/copies";
+pub(super) const COPIED_CHECKPOINT: &str = "/v1/transfer/copies/checkpoint";
 pub(super) const DECISION: &str = "/v1/transfer/decision";
 pub(super) const FINISHED: &str = "/v1/transfer/finished";
 pub(super) const PINS: &str = "/v1/transfer/pins";
@@ -86,7 +87,11 @@ impl FromRequestParts<Arc<Transfer>> for RequestedTransfer {
 }
 
 fn absent(headers: &HeaderMap) -> Option<usize> {
-    headers.get(ABSENT_HEADER)?.to_str().ok()?.parse().ok()
+    worker_in(headers, ABSENT_HEADER)
+}
+
+fn worker_in(headers: &HeaderMap, name: &str) -> Option<usize> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// The routes of a worker or a donor.
@@ -96,6 +101,7 @@ pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
         .route(EXPECTED_IMPORTS, post(expected_imports))
         .route(RUNNING_VNODES, post(running_vnodes))
         .route(COPIES, post(copies))
+        .route(COPIED_CHECKPOINT, get(copied_checkpoint))
         .route(DECISION, get(decision))
         .route(FINISHED, get(finished))
         .route(SAMPLES, post(samples))
@@ -160,6 +166,11 @@ fn forbidden(needed: &str) -> Response {
 }
 
 async fn note_caller(State(transfer): Shared, request: Request, next: Next) -> Response {
+    if let Some(called) = worker_in(request.headers(), CALLED_HEADER).filter(|called| *called != transfer.ordinal) {
+        let message = format!("worker {} now has the address of worker {called}", transfer.ordinal);
+        return Refusal::new(StatusCode::CONFLICT, Code::PeerMismatch, message, "").into_response();
+    }
+
     transfer.peers.note_caller(request.headers());
     next.run(request).await
 }
@@ -200,6 +211,10 @@ async fn copies(State(transfer): Shared, body: Body) -> Answer {
     Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.answer_about_copies(&message)).await?.into_response())
 }
 
+async fn copied_checkpoint(State(transfer): Shared) -> Answer {
+    json(move || transfer.own_copied_checkpoint()).await
+}
+
 async fn decision(RequestedTransfer(transfer): RequestedTransfer) -> Answer {
     json(move || transfer.decision_reply()).await
 }
@@ -220,7 +235,7 @@ fn check_prefetch(transfer: &Transfer, request: &PrefetchRequest) -> Result<(), 
     if request.epoch != transfer.host.epoch() {
         return Err(Refusal::epoch(request.epoch, transfer.host.epoch()));
     }
-    fault_of_size(request.workers, &request.absent).map_or(Ok(()), |why| Err(Refusal::bad(format!("invalid rescale: {why}"))))
+    fault_of_size(request.workers, 0, &request.absent).map_or(Ok(()), |why| Err(Refusal::bad(format!("invalid rescale: {why}"))))
 }
 
 async fn expected_imports(State(transfer): Shared, headers: HeaderMap, body: Body) -> Answer {

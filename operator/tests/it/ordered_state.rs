@@ -171,11 +171,12 @@ impl OrderedState {
         Ok(Start { lineage, from, restores })
     }
 
-    /// Fills the only empty volume from the copies on the others.
-    pub fn fetch_missing_part(&mut self, volumes: &[String]) {
+    /// Fills the only empty volume from the copies on the others; with consent, all of them.
+    pub fn fetch_missing_part(&mut self, order: &StartOrder, volumes: &[String]) {
         let (full, empty): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| self.stored.contains_key(*volume));
-        if let ([full, ..], [empty]) = (&full[..], &empty[..]) {
-            self.stored.insert((*empty).clone(), self.stored[*full].clone());
+        let Some(full) = full.first().filter(|_| empty.len() == 1 || order.resume_from_copies.is_some()) else { return };
+        for empty in empty {
+            self.stored.insert(empty.clone(), self.stored[*full].clone());
         }
     }
 

@@ -7,6 +7,7 @@ use crate::JOBS;
 use crate::api_server::ApiServer;
 use crate::operator::{World, condition};
 use crate::several_workers::{job, pod_uids, three};
+use crate::upgrades::{apply, lineage, running};
 use crate::worker::sees_marker;
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -128,6 +129,17 @@ async fn an_emptied_volume_is_lost_although_its_claim_is_the_same() {
     restore(&world.server, 0);
     annotate(&world.server, "restart", "1");
     world.until_ready("Running").await;
+}
+
+#[tokio::test]
+async fn consent_to_the_remaining_copies_starts_the_job_with_its_state() {
+    let mut world = running(json!({"replicas": 3, "storage": {"size": "1Gi", "copies": 3}})).await;
+    world.passes(2).await;
+    replace(&world.server, &[0, 1]);
+    until_lost(&mut world).await;
+
+    apply(&mut world, json!({"upgrade": {"resumeFromCopies": 7}})).await;
+    assert_eq!((lineage(&world), &job(&world.server)["status"]["state"]["order"]["resumeFromCopies"]), (1, &json!(7)));
 }
 
 #[tokio::test]

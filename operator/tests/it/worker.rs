@@ -377,7 +377,7 @@ impl Workers {
         };
         let volumes: Vec<String> = (0..group.len() + workers).filter_map(volume).collect();
         if process.copies > 1 && is_up(workers) {
-            self.ordered.fetch_missing_part(&volumes);
+            self.ordered.fetch_missing_part(&order, &volumes);
         }
 
         let pods = if self.ordered.is_done(&order, &volumes) { workers } else { workers.max(order.previous_workers as usize) };

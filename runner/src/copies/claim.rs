@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_runtime::runtime::defects::Defect;
 
 use super::link::{Link, Outcome, Trouble};
 use super::message::{Batch, CopyRecord, Operation};
-use super::register::{self, Finding, Survey};
+use super::register::{Finding, Survey};
 use super::tree::{Digests, Kind, Layout, fingerprint};
 use super::upload::Upload;
 use crate::workers_text;
@@ -20,8 +21,13 @@ pub(super) enum Own {
     Trusted,
     /// A run could not read it, so any other current copy is better.
     Suspect,
+    /// It is also used, however empty, if the record names no other. The claim then forgets no copy, and the start finds out
+    /// whether a checkpoint needs what is missing, as in a job without copies.
+    Returned,
     /// It is also used if no current copy is left, as the start doesn't need one.
     LastResort,
+    /// It is used if the remaining volumes take it for current, although they are too few to know.
+    Unconfirmed,
 }
 
 /// A worker's state that this process may run on. It is in use until [`Copies::end_use`](super::Copies::end_use).
@@ -61,7 +67,7 @@ pub(super) fn attempt(link: &Link<'_>, own: Own) -> Outcome<Option<Claimed>> {
 
 fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     // A promise ends the run of the present holder, so it is asked for only if the claim can succeed.
-    let survey = Survey::take(link, Operation::Read)?;
+    let survey = Survey::take_for(link, Operation::Read, own == Own::LastResort)?;
     if let Plan::Wait(what) = plan(link, &survey, own)? {
         return Ok(Err(what));
     }
@@ -72,7 +78,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     link.copies.check(link.owner, &is_checked).map_err(Trouble::Failed)?;
 
     let link = &Link { generation: survey.next_generation(link.ordinal()), ..*link };
-    let survey = Survey::take(link, Operation::Promise)?;
+    let survey = Survey::take_for(link, Operation::Promise, own == Own::LastResort)?;
     let (sources, mut current) = match plan(link, &survey, own)? {
         Plan::Wait(what) => return Ok(Err(what)),
         Plan::Use(sources, current) => (sources, current),
@@ -105,7 +111,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
 
     let (layout, digests) =
         link.copies.begin_use(link.owner, link.generation).map_err(Trouble::Failed)?.ok_or(Trouble::Superseded)?;
-    register::write(link, &record, survey.needs_all()).inspect_err(|_| link.copies.end_use(link.owner))?;
+    survey.write(link, &record).inspect_err(|_| link.copies.end_use(link.owner))?;
     Ok(Ok(Claimed { record, layout, digests }))
 }
 
@@ -113,19 +119,20 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
     let owner = link.owner;
     let ordinal = link.ordinal();
     let as_it_is = || Ok(Plan::Use(vec![ordinal], BTreeSet::new()));
-    let lost = |why: &str| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(lost(owner, why))) };
+    let lost = |error: Diagnostic| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(error)) };
     let record = match survey.finding() {
         _ if survey.answers.get(&ordinal).is_some_and(|standing| standing.is_in_use) => return Err(Trouble::InUse),
         Finding::Unknown => return Ok(Plan::Wait(asking(owner, survey))),
         Finding::New => return as_it_is(),
         // Some volume has kept a record of an earlier time with copies.
-        Finding::Forgotten if owner == ordinal && link.copies.has_unrecorded_state() => return as_it_is(),
-        Finding::Forgotten => return lost("most volumes are empty, so it is unknown which copy is current"),
+        Finding::Forgotten(_) if owner == ordinal && link.copies.has_unrecorded_state() => return as_it_is(),
+        Finding::Forgotten(record) if own == Own::Unconfirmed => record,
+        Finding::Forgotten(_) => return lost(forgotten(owner)),
         Finding::Known(record) => record,
     };
 
     let is_whole = |worker: &usize| survey.answers.get(worker).is_some_and(|standing| standing.position.is_some());
-    let current = BTreeSet::from_iter(record.current.iter().copied().filter(|worker| is_whole(worker) || survey.lacks(*worker)));
+    let current = BTreeSet::from_iter(record.current.iter().copied().filter(|worker| survey.may_have_copy(*worker)));
     let mut sources =
         Vec::from_iter(current.iter().copied().filter(|worker| is_whole(worker) && !survey.answers[worker].is_in_use));
 
@@ -147,10 +154,10 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
             }
             // The run may not need the file, and otherwise names it.
             Some(_) => as_it_is(),
-            None => {
-                let workers = workers_text(&Vec::from_iter(record.current.iter().copied()));
-                lost(&format!("it was on {workers}, and is missing or damaged there"))
+            None if own == Own::Returned && record.current.iter().eq([&ordinal]) && !Defect::NeedsVolumeWithoutState.is_on() => {
+                as_it_is()
             }
+            None => lost(missing(owner, record)),
         },
     }
 }
@@ -158,6 +165,15 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
 /// What a survey without a finding waits for.
 pub(super) fn asking(owner: usize, survey: &Survey) -> String {
     format!("{} to tell who has the state of worker {owner}", workers_text(&survey.silent()))
+}
+
+pub(super) fn forgotten(owner: usize) -> Diagnostic {
+    lost(owner, "most volumes are empty, so it is unknown which copy is current")
+}
+
+pub(super) fn missing(owner: usize, record: &CopyRecord) -> Diagnostic {
+    let workers = workers_text(&Vec::from_iter(record.current.iter().copied()));
+    lost(owner, &format!("it was on {workers}, and is missing or damaged there"))
 }
 
 fn lost(owner: usize, why: &str) -> Diagnostic {

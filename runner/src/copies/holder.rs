@@ -318,7 +318,7 @@ impl Holder {
         if !state.is_recorded {
             state.record.revision += 1;
             state.record.current = state.standbys.keys().copied().chain([state.record.holder]).collect();
-            register::write(link, &state.record, false)?;
+            register::write(link, &state.record)?;
             state.is_recorded = true;
         }
         Ok(())

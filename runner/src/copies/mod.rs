@@ -30,7 +30,7 @@ mod tests;
 pub(crate) use self::holder::Claim;
 pub use self::link::Transport;
 pub use self::message::Place;
-pub use self::recovery::recover_all;
+pub use self::recovery::{Recovery, recover_all};
 pub(crate) use self::space::{Space, Tables};
 pub use self::store::{Copies, Settings};
 pub use self::tree::Layout;

@@ -5,14 +5,34 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use tiderace_base::error::Result;
+use tiderace_base::error::{Diagnostic, Result};
 use tiderace_cluster::CopyStore as _;
 
-use super::claim::{self, Own, asking, copy_from};
+use super::claim::{self, Own, asking, copy_from, forgotten, missing};
 use super::link::{Link, Outcome, Transport, Trouble};
 use super::message::Operation;
 use super::register::{Finding, Survey};
 use super::{Copies, Settings};
+
+/// What a start knows of the state that it recovers.
+#[derive(Clone, Copy)]
+pub struct Recovery<'a> {
+    /// How long others may need to take over.
+    pub patience: Duration,
+    /// A new start may go on without any current copy.
+    pub is_optional: bool,
+    /// An empty volume asks the others even if the job keeps no copies, as it may have kept some until this start.
+    pub expects_state: bool,
+    /// Is given the error if all state has copies left, but too few volumes to tell whether they are current. They are used if it
+    /// succeeds.
+    pub consent: &'a dyn Fn(Diagnostic) -> Result<()>,
+}
+
+impl Default for Recovery<'_> {
+    fn default() -> Self {
+        Self { patience: Duration::ZERO, is_optional: false, expects_state: false, consent: &Err }
+    }
+}
 
 /// Where a worker's state is.
 enum Whereabouts {
@@ -23,59 +43,85 @@ enum Whereabouts {
     HeldBy(usize),
     /// Nobody runs it, or the start has yet to claim it.
     Unattended,
+    /// It has never had copies.
+    Unrecorded,
+    /// Too many volumes are empty to tell.
+    Forgotten,
 }
 
 impl Copies {
     /// Call it before a start reads the volume. That then has the worker's state, or, while another worker runs it, enough to plan
     /// the job.
-    ///
-    /// `patience` is how long others may need to take over. `is_optional` lets a new start go on without any current copy.
-    pub fn recover(
-        &self,
-        transport: &dyn Transport,
-        patience: Duration,
-        is_optional: bool,
-        is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<()> {
+    pub fn recover(&self, transport: &dyn Transport, recovery: Recovery<'_>, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let Settings { ordinal: owner, workers, wanted, ref start, .. } = self.settings;
+        let Recovery { patience, is_optional, expects_state, .. } = recovery;
         let record = self.standing(owner).record;
 
         // The others forget a worker that a rescale has removed, and every record of a job that no longer keeps copies.
         let is_claimed = record.as_ref().is_some_and(|record| record.start == *start && record.holder == owner);
-        let may_have_copies = self.is_asked_for && transport.workers() > 1 && (wanted > 1 || !self.has_unrecorded_state());
+        let may_have_had_copies = self.is_asked_for || expects_state && !is_optional;
+        let may_have_copies = may_have_had_copies && transport.workers() > 1 && (wanted > 1 || !self.has_unrecorded_state());
         if is_claimed && (wanted == 1 || owner >= workers) || record.is_none() && !may_have_copies {
             return Ok(());
         }
 
         let link = Link { copies: self, transport, owner, generation: 0, is_cancelled };
         let recover = || loop {
-            match find(&link, patience)? {
-                (Whereabouts::Home | Whereabouts::Standby, _) => return Ok(()),
-                (Whereabouts::HeldBy(holder), _) => {
+            let (whereabouts, is_new_start) = find(&link, patience, is_optional)?;
+            let own = match whereabouts {
+                Whereabouts::Home | Whereabouts::Standby => return Ok(()),
+                Whereabouts::Unrecorded if !self.is_asked_for => return Ok(()),
+                Whereabouts::HeldBy(holder) => {
                     match copy_from(&Link { generation: self.standing(owner).promised, ..link }, holder, true) {
                         Err(Trouble::Peer(_) | Trouble::Changed | Trouble::InUse | Trouble::Superseded) => {
                             link.wait_for(format!("its checkpoint from worker {holder}"))?;
+                            continue;
                         }
                         copied => return copied,
                     }
                 }
-                (Whereabouts::Unattended, is_new_start) => {
-                    if claim::attempt(&link, if is_optional && is_new_start { Own::LastResort } else { Own::Trusted })?.is_some()
-                    {
-                        self.end_use(owner);
-                        return Ok(());
-                    }
-                }
+                _ if is_optional && is_new_start => Own::LastResort,
+                Whereabouts::Forgotten if !self.has_unrecorded_state() => ask_for_consent(&link, recovery)?,
+                Whereabouts::Unattended | Whereabouts::Unrecorded | Whereabouts::Forgotten => Own::Returned,
+            };
+
+            if claim::attempt(&link, own)?.is_some() {
+                self.end_use(owner);
+                return Ok(());
             }
         };
         self.finish(recover())
     }
 
-    /// Makes this worker's copy of an absent worker's volume current, for a start that runs that worker here.
-    pub fn recover_absent(&self, owner: usize, transport: &dyn Transport, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
-        let claimed = claim::claim(&Link { copies: self, transport, owner, generation: 0, is_cancelled }, Own::Trusted);
+    /// Makes this worker's copy of an absent worker's volume current, for a start that takes that worker's part here.
+    ///
+    /// Returns false for a donor of which no other worker has a current copy. It may have been added by a rescale that was taken
+    /// back, so only the start can tell whether it is needed.
+    pub fn recover_absent(
+        &self,
+        owner: usize,
+        transport: &dyn Transport,
+        recovery: Recovery<'_>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<bool> {
+        let link = Link { copies: self, transport, owner, generation: 0, is_cancelled };
+        let is_donor = owner >= self.settings.workers;
+        let recover = || {
+            let own = match survey(&link, owner, is_donor)?.finding() {
+                Finding::Known(record) if record.current.iter().any(|worker| *worker != owner) => Own::Trusted,
+                _ if is_donor => return Ok(false),
+                Finding::Forgotten(_) => ask_for_consent(&link, recovery)?,
+                Finding::Known(_) | Finding::New | Finding::Unknown => Own::Trusted,
+            };
+
+            claim::claim(&link, own)?;
+            self.end_use(owner);
+            Ok(true)
+        };
+
+        let recovered: Outcome<bool> = recover();
         self.set_wait(owner, None);
-        claimed.map(|_| self.end_use(owner)).map_err(|trouble| trouble.diagnostic(owner))
+        recovered.map_err(|trouble| trouble.diagnostic(owner))
     }
 
     /// Waits while another worker runs this one and has not brought this volume up to date, so that the job doesn't stop
@@ -88,7 +134,7 @@ impl Copies {
     ) -> Result<bool> {
         let link = Link { copies: self, transport, owner: self.settings.ordinal, generation: 0, is_cancelled };
         let wait = || loop {
-            match find(&link, patience)?.0 {
+            match find(&link, patience, false)?.0 {
                 Whereabouts::HeldBy(holder) => {
                     link.wait_for(format!("worker {holder}, which does its work, to bring its volume up to date"))?;
                 }
@@ -104,22 +150,46 @@ impl Copies {
     }
 }
 
+/// Asks who has the state of `owner`, until the answers have a finding.
+fn survey(link: &Link<'_>, owner: usize, is_optional: bool) -> Outcome<Survey> {
+    loop {
+        let survey = Survey::take_for(&Link { owner, ..*link }, Operation::Read, is_optional)?;
+        if !matches!(survey.finding(), Finding::Unknown) {
+            return Ok(survey);
+        }
+        link.wait_for(asking(owner, &survey))?;
+    }
+}
+
+/// Nobody is asked unless every worker's state has a copy left, as the job could not go on anyway.
+fn ask_for_consent(link: &Link<'_>, recovery: Recovery<'_>) -> Outcome<Own> {
+    for owner in 0..link.copies.settings.workers {
+        let survey = survey(link, owner, false)?;
+        if let Finding::Known(record) | Finding::Forgotten(record) = survey.finding()
+            && !record.current.iter().any(|worker| survey.may_have_copy(*worker))
+        {
+            return Err(Trouble::Failed(missing(owner, record)));
+        }
+    }
+
+    (recovery.consent)(forgotten(link.owner)).map_err(Trouble::Failed)?;
+    Ok(Own::Unconfirmed)
+}
+
 /// Also returns whether the state was last claimed by another start.
-fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
+fn find(link: &Link<'_>, patience: Duration, is_optional: bool) -> Outcome<(Whereabouts, bool)> {
     let owner = link.owner;
     let mut unattended_since = None;
     loop {
-        let survey = Survey::take(link, Operation::Read)?;
+        let survey = survey(link, owner, is_optional)?;
         let record = match survey.finding() {
-            Finding::Unknown => {
-                link.wait_for(asking(owner, &survey))?;
-                continue;
-            }
+            Finding::Unknown => continue,
             Finding::Known(record) if record.start == link.copies.settings.start => record,
-            Finding::Known(_) | Finding::New => return Ok((Whereabouts::Unattended, true)),
-            Finding::Forgotten => {
+            Finding::Known(_) => return Ok((Whereabouts::Unattended, true)),
+            Finding::New => return Ok((Whereabouts::Unrecorded, true)),
+            Finding::Forgotten(_) => {
                 let mut records = survey.answers.values().filter_map(|standing| standing.record.as_ref());
-                return Ok((Whereabouts::Unattended, records.all(|record| record.start != link.copies.settings.start)));
+                return Ok((Whereabouts::Forgotten, records.all(|record| record.start != link.copies.settings.start)));
             }
         };
 
@@ -164,6 +234,9 @@ impl Transport for Folders {
 /// need not have a copy left.
 pub fn recover_all(volumes: impl Iterator<Item = Settings>, optional: Range<usize>) -> Result<()> {
     let folders = Folders(volumes.map(Copies::open).collect::<Result<_>>()?);
-    let is_optional = |copies: &Copies| optional.contains(&copies.settings.ordinal);
-    folders.0.iter().try_for_each(|copies| copies.recover(&folders, Duration::ZERO, is_optional(copies), &|| false))
+    for copies in &folders.0 {
+        let is_optional = optional.contains(&copies.settings.ordinal);
+        copies.recover(&folders, Recovery { is_optional, ..Recovery::default() }, &|| false)?;
+    }
+    Ok(())
 }

@@ -3,6 +3,8 @@
 //!
 //! A volume without a record may have been emptied, and so have forgotten a promise. It counts again only after a holder that
 //! enough others still accept has enrolled it.
+//!
+//! The first record for another number of workers needs a majority of the old ones and a majority of the new.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +21,10 @@ pub(super) struct Survey {
     asked: usize,
     /// How many the job has now.
     workers: usize,
+    /// All have answered but those that are known to be silent.
+    has_all_present: bool,
+    /// The answers are all that is worth waiting for.
+    is_whole: bool,
 }
 
 /// What follows from a [`Survey`].
@@ -28,8 +34,8 @@ pub(super) enum Finding<'a> {
     /// The state has never had copies.
     New,
     Known(&'a CopyRecord),
-    /// Too many volumes are empty to tell which copy is current.
-    Forgotten,
+    /// Too many volumes are empty to tell which copy is current. This is the newest record on the others.
+    Forgotten(&'a CopyRecord),
 }
 
 fn voters(workers: usize) -> usize {
@@ -41,38 +47,57 @@ fn majority(workers: usize) -> usize {
 }
 
 impl Survey {
-    fn of(link: &Link<'_>, replies: &BTreeMap<usize, Reply>) -> Self {
+    fn of(link: &Link<'_>, replies: &BTreeMap<usize, Reply>, is_optional: bool) -> Self {
         let standing = |(worker, reply): (&usize, &Reply)| match reply {
             Reply::Standing(standing) => Some((*worker, standing.clone())),
             _ => None,
         };
-        let answers = replies.iter().filter_map(standing).collect();
-        Self { answers, asked: link.transport.workers(), workers: link.copies.settings.workers }
+        let answers: BTreeMap<usize, Standing> = replies.iter().filter_map(standing).collect();
+        let asked = link.transport.workers();
+        let has_all_present = (0..asked).all(|worker| answers.contains_key(&worker) || link.transport.is_silent(worker));
+        let is_whole = answers.len() == asked || is_optional && has_all_present;
+        Self { answers, asked, workers: link.copies.settings.workers, has_all_present, is_whole }
     }
 
     /// `operation` is a read or a promise.
     pub fn take(link: &Link<'_>, operation: Operation) -> Outcome<Self> {
-        let is_enough = |replies: &_| !matches!(Self::of(link, replies).finding(), Finding::Unknown);
-        link.round(0..link.transport.workers(), operation, is_enough).map(|replies| Self::of(link, &replies))
+        Self::take_for(link, operation, false)
+    }
+
+    /// If the state `is_optional`, no silent worker is waited for, although it might know of a copy.
+    pub fn take_for(link: &Link<'_>, operation: Operation, is_optional: bool) -> Outcome<Self> {
+        let of = |replies: &BTreeMap<usize, Reply>| Self::of(link, replies, is_optional);
+        let is_enough = |replies: &BTreeMap<usize, Reply>| !matches!(of(replies).finding(), Finding::Unknown);
+        link.round(0..link.transport.workers(), operation, is_enough).map(|replies| of(&replies))
     }
 
     pub fn finding(&self) -> Finding<'_> {
-        let is_whole = self.answers.len() == self.asked;
         match self.newest() {
-            Some(record) if self.has_quorum(record) && (is_whole || record.workers == self.workers) => Finding::Known(record),
-            _ if !is_whole => Finding::Unknown,
+            Some(record) if self.has_quorum(record) && (self.has_all_present || record.workers == self.workers) => {
+                Finding::Known(record)
+            }
+            _ if !self.is_whole => Finding::Unknown,
             None => Finding::New,
             // A holder stores a record itself before others do, and nobody takes over without a copy.
             Some(record) if record.current.iter().eq([&record.holder]) && self.record_of(record.holder) == Some(record) => {
                 Finding::Known(record)
             }
-            Some(_) => Finding::Forgotten,
+            Some(record) => Finding::Forgotten(record),
         }
     }
 
-    /// Whether the next record must reach all workers, as no majority has vouched for the last, or the workers have changed.
-    pub fn needs_all(&self) -> bool {
-        self.newest().is_none_or(|record| record.workers != self.workers || !self.has_quorum(record))
+    /// Stores the first record of a claim.
+    pub fn write(&self, link: &Link<'_>, record: &CopyRecord) -> Outcome<()> {
+        let previous_workers = match self.newest() {
+            Some(last) if self.has_quorum(last) => Some(last.workers).filter(|workers| *workers != record.workers),
+            Some(_) | None => Some(record.workers),
+        };
+        store(link, record, previous_workers)
+    }
+
+    /// Whether a worker has a whole copy, or may have one because it has not answered.
+    pub fn may_have_copy(&self, worker: usize) -> bool {
+        self.lacks(worker) || self.answers.get(&worker).is_some_and(|standing| standing.position.is_some())
     }
 
     /// Whether enough workers have answered to store a record.
@@ -113,20 +138,33 @@ impl Survey {
     }
 }
 
-/// Returns once a majority has stored the record, or with `needs_all` every worker.
-pub(super) fn write(link: &Link<'_>, record: &CopyRecord, needs_all: bool) -> Outcome<()> {
+/// Stores a holder's next record, and returns once a majority has it.
+pub(super) fn write(link: &Link<'_>, record: &CopyRecord) -> Outcome<()> {
+    store(link, record, None)
+}
+
+/// `previous_workers` is set if the workers have changed, or no majority has vouched for the last record. This one must then also
+/// reach a majority of those, and every worker that is not silent.
+fn store(link: &Link<'_>, record: &CopyRecord, previous_workers: Option<usize>) -> Outcome<()> {
     let all = link.transport.workers();
-    let voters = voters(record.workers);
-    let majority = majority(record.workers);
     let write = |enrolls| Operation::Write { record: record.clone(), enrolls };
     let is_done = |replies: &BTreeMap<usize, Reply>, worker: &usize| matches!(replies.get(worker), Some(Reply::Done));
-    let votes = |replies: &_| (0..voters).filter(|voter| is_done(replies, voter)).count();
-    let is_stored =
-        |replies: &_| if needs_all { (0..all).all(|worker| is_done(replies, &worker)) } else { votes(replies) >= majority };
+    let lacking = |replies: &BTreeMap<usize, Reply>, workers: usize| {
+        (0..voters(workers).min(all)).filter(|voter| !is_done(replies, voter)).count()
+    };
+    let has_majority =
+        |replies: &BTreeMap<usize, Reply>, workers| lacking(replies, workers) + majority(workers) <= voters(workers);
+    let has_all_present =
+        |replies: &BTreeMap<usize, Reply>| (0..all).all(|worker| is_done(replies, &worker) || link.transport.is_silent(worker));
+    let is_stored = |replies: &BTreeMap<usize, Reply>| {
+        has_majority(replies, record.workers)
+            && previous_workers.is_none_or(|workers| has_majority(replies, workers) && has_all_present(replies))
+    };
+
     loop {
-        let mut replies = link.round(0..all, write(needs_all), is_stored)?;
+        let mut replies = link.round(0..all, write(previous_workers.is_some()), is_stored)?;
         let blank = Vec::from_iter(replies.iter().filter(|(_, reply)| matches!(reply, Reply::Blank)).map(|(worker, _)| *worker));
-        if !blank.is_empty() && voters - votes(&replies) < majority {
+        if !blank.is_empty() && lacking(&replies, record.workers) < majority(record.workers) {
             let is_needed = !is_stored(&replies);
             replies.extend(link.round(blank.into_iter(), write(true), |_| !is_needed)?);
         }

@@ -21,7 +21,7 @@ use tiderace_storage::{FileDevice, Wal, WalOptions};
 use super::message::{self, Batch, Chunk, Operation, Reply, Request};
 use super::replica::write_checked;
 use super::tree::Digest;
-use super::{Claim, Copies, Layout, Place, Settings, Transport, repair};
+use super::{Claim, Copies, Layout, Place, Recovery, Settings, Transport, repair};
 
 const TABLES: &str = "checkpoints/0123456789abcdef/core-0/shard-1.data";
 const MANIFEST: &str = "checkpoints/0123456789abcdef/v1.json";
@@ -164,7 +164,18 @@ impl Job {
     }
 
     fn recover(&self, worker: usize, is_optional: bool) -> Result<()> {
-        self.copies(worker).recover(&Port(self.network.clone(), worker), Duration::ZERO, is_optional, &|| false)
+        self.recover_with(worker, Recovery { is_optional, ..Recovery::default() })
+    }
+
+    /// Gives up like [`Self::claim`].
+    fn recover_with(&self, worker: usize, recovery: Recovery<'_>) -> Result<()> {
+        let copies = self.copies(worker);
+        let waits = || copies.waiting_for().is_some_and(|what| !what.contains("MiB"));
+        copies.recover(&Port(self.network.clone(), worker), recovery, &waits)
+    }
+
+    fn recover_absent(&self, host: usize, owner: usize) -> Result<bool> {
+        self.copies(host).recover_absent(owner, &Port(self.network.clone(), host), Recovery::default(), &|| false)
     }
 
     /// Waits for the repairs of worker 0, as a worker sees them.
@@ -398,6 +409,106 @@ fn losing_every_copy_is_an_error_unless_the_start_needs_none() {
         assert_eq!(job.recover(0, false).unwrap_err().code, Code::StateLost);
         job.recover(0, true).unwrap();
     }
+}
+
+#[test]
+fn a_worker_whose_first_claim_names_only_itself_may_return_empty() {
+    let (mut job, claim) = Job::running(3, 2);
+    drop(claim);
+    job.deploy(4, 2, 4);
+    job.recover(3, false).unwrap();
+    job.empty(3);
+    job.recover(3, false).unwrap();
+    job.run(3, 3).unwrap();
+}
+
+#[test]
+fn the_copies_of_a_minority_are_used_only_with_consent() {
+    let (job, claim) = Job::running(3, 3);
+    drop(claim);
+    for worker in [0, 1] {
+        job.empty(worker);
+    }
+    assert_eq!(job.recover(0, false).unwrap_err().code, Code::StateLost);
+    assert_eq!(job.read(0, 0, MANIFEST), None);
+
+    job.recover_with(0, Recovery { consent: &|_| Ok(()), ..Recovery::default() }).unwrap();
+    let _claim = job.run(0, 0).unwrap();
+    assert_eq!(job.read(0, 0, TABLES).unwrap(), vec![1; LARGE_BYTES]);
+}
+
+#[test]
+fn nobody_is_asked_for_consent_if_another_state_has_no_copy_left() {
+    let (job, claim) = Job::running(3, 2);
+    drop(claim);
+    job.recover(2, false).unwrap();
+    job.write(1, 1, MANIFEST, b"first");
+    drop(job.run(1, 1).unwrap());
+    for worker in [0, 1] {
+        job.empty(worker);
+    }
+
+    // Worker 2 has a copy of worker 1, but none of worker 0.
+    let error = job.recover_with(1, Recovery { consent: &|_| Ok(()), ..Recovery::default() }).unwrap_err();
+    assert!(error.message.contains("it was on workers 0, 1"), "{error}");
+}
+
+#[test]
+fn an_empty_volume_gets_its_state_in_the_start_that_turns_copies_off() {
+    let (mut job, claim) = Job::running(3, 2);
+    drop(claim);
+    job.empty(0);
+    job.deploy(3, 1, 3);
+    for worker in 0..3 {
+        job.recover_with(worker, Recovery { expects_state: true, ..Recovery::default() }).unwrap();
+    }
+    assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"first");
+    assert!(!job.volume(2).join(".copies/worker-2").exists(), "a state without copies gets no record");
+}
+
+#[test]
+fn a_rescale_needs_a_majority_of_the_old_workers_and_of_the_new() {
+    for (before, after, lost, is_enough) in [
+        (4, 3, &[3][..], true),
+        (4, 3, &[2], true),
+        (3, 2, &[2], true),
+        (3, 4, &[2], true),
+        (4, 2, &[2, 3], false),
+        (5, 3, &[1, 2], false),
+    ] {
+        let (mut job, claim) = Job::running(before, 2);
+        drop(claim);
+        job.deploy(after, 2, before.max(after));
+        job.cut_off(lost);
+        assert_eq!(job.recover(0, false).is_ok(), is_enough, "{before} to {after} without {lost:?}");
+    }
+}
+
+#[test]
+fn a_new_worker_does_not_wait_for_an_absent_one() {
+    let mut job = Job::new(3, 2);
+    job.deploy(4, 2, 4);
+    job.cut_off(&[1]);
+    assert_eq!(job.recover(3, false).unwrap_err().code, Code::RunInterrupted);
+    job.recover(3, true).unwrap();
+}
+
+#[test]
+fn the_host_of_an_absent_donor_gets_its_state_if_it_has_a_copy() {
+    let mut job = Job::new(5, 2);
+    job.write(3, 3, MANIFEST, b"first");
+    let claim = job.run(3, 3).unwrap();
+    drop(claim);
+    job.recover(4, false).unwrap();
+
+    // Only worker 4 has a copy of worker 3, and nobody has one of worker 4.
+    job.deploy(3, 2, 5);
+    job.cut_off(&[3]);
+    assert!(job.recover_absent(0, 3).unwrap());
+    assert_eq!(job.read(0, 3, MANIFEST).unwrap(), b"first");
+
+    job.cut_off(&[4]);
+    assert!(!job.recover_absent(0, 4).unwrap());
 }
 
 #[test]

@@ -413,8 +413,11 @@ pub fn diagnostic(error: &tiderace_cluster::Error) -> Diagnostic {
             (Code::StateLost, "reattach this worker's latest volume; `tiderace error TR-5003` lists the options")
         }
         Error::InvalidConfig(_) => (Code::InvalidConfig, "check --workers, --peers, --ordinal and the worker's certificate"),
-        _ => (Code::RaftFailed, "for a damaged file, restart all workers in a new deploy epoch, which keeps the job's state; otherwise check the \
-             volume's free space and permissions. `tiderace error TR-5006` says how"),
+        _ => (
+            Code::RaftFailed,
+            "for a damaged file, restart all workers in a new deploy epoch, which keeps the job's state; otherwise check the \
+             volume's free space and permissions. `tiderace error TR-5006` says how",
+        ),
     };
     Diagnostic::new(code, error.to_string()).hint(hint)
 }

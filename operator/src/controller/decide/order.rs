@@ -104,6 +104,10 @@ fn take_over_from(spec: &StreamingJobSpec) -> Option<String> {
     spec.upgrade.as_ref()?.take_over_from.clone()
 }
 
+fn resume_from_copies(spec: &StreamingJobSpec) -> Option<u64> {
+    spec.upgrade.as_ref()?.resume_from_copies
+}
+
 fn ordered_restore(status: &StreamingJobStatus) -> Option<&String> {
     open_order(status)?.restore.as_ref().map(|restore| &restore.id)
 }
@@ -144,6 +148,7 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
     if order.stage == OrderStage::Ordered {
         start.restore.clone_from(&order.restore);
         start.take_over_from.clone_from(&order.take_over_from);
+        start.resume_from_copies = order.resume_from_copies;
         start.expects_state = order.expects_state;
         start.absent.clone_from(&order.absent);
     } else {
@@ -201,6 +206,7 @@ impl Pass<'_> {
                 .is_some_and(|(ordered, wanted)| ordered.allow_stale_rows != wanted.allow_stale_rows)
             || (self.failure_with(IN_USE_CODE).is_some()
                 && newest.is_some_and(|order| order.take_over_from != take_over_from(&self.job.spec)))
+            || (self.is_state_lost() && newest.and_then(|order| order.resume_from_copies) != resume_from_copies(&self.job.spec))
     }
 
     /// Whether the newest order restores from the manifest's `restoreFrom`, and has not been committed.
@@ -249,6 +255,7 @@ impl Pass<'_> {
         order.absent = absent;
         order.owner = Some(format!("{}/{}", self.job.namespace, self.job.name));
         order.take_over_from = take_over_from(&self.job.spec);
+        order.resume_from_copies = resume_from_copies(&self.job.spec);
 
         let applied = requested_restore(self.job).filter(|restore| self.status.state.restored.contains(&restore.id));
         order.applied_restores = applied.iter().flat_map(RestoreOrder::ids).cloned().collect();

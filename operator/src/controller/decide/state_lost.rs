@@ -18,6 +18,8 @@ use crate::model::names;
 pub(super) const STATE_LOST: &str = "StateLost";
 /// The error code of a worker whose volume lacks its checkpoint.
 const STATE_LOST_CODE: &str = "TR-5003";
+/// The field that its hint names if the job could resume from the remaining copies.
+const CONSENT_FIELD: &str = "spec.upgrade.resumeFromCopies";
 
 impl Pass<'_> {
     pub(super) fn is_state_lost(&self) -> bool {
@@ -74,7 +76,8 @@ impl Pass<'_> {
     fn reported_loss(&self, pod: &PodFacts) -> Option<String> {
         let status = self.reply(self.ordinal(pod));
         if let Some(error) = status.and_then(|status| status.error.as_ref()).filter(|error| error.code == STATE_LOST_CODE) {
-            return Some(format!("{}: {}", error.code, error.message));
+            let consent = error.hint.as_ref().filter(|hint| hint.contains(CONSENT_FIELD)).map(|hint| format!(" ({hint})"));
+            return Some(format!("{}: {}{}", error.code, error.message, consent.unwrap_or_default()));
         }
         let last = pod.last_end.as_deref().filter(|_| !pod.is_running)?;
         let cause = last[last.find("TR-")?..].lines().next()?;
@@ -121,7 +124,7 @@ impl Pass<'_> {
             (format!("volume claim {}", claims.join(", ")), "volume")
         };
 
-        let copies = if self.keeps_copies() { ", and no copy is left" } else { "" };
+        let copies = if self.keeps_copies() && !how.contains(CONSENT_FIELD) { ", and no copy is left" } else { "" };
         let message = format!(
             "the job is stopped because its checkpoint is lost: the {what} was {how}{copies}. Restore the {it} and run \
              `kubectl tiderace restart {name}`, or name a snapshot in spec.restoreFrom. Or start with empty state: `kubectl tiderace restart {name} --fresh` (the \

@@ -205,6 +205,64 @@ fn a_job_that_has_lost_every_copy_of_a_state_does_not_start() {
     );
 }
 
+#[test]
+fn a_job_resumes_from_the_copies_of_a_minority_once_its_order_names_their_checkpoint() {
+    let mut pods = pods_with_copies(3);
+    pods.spec["storage"]["copies"] = json!(3);
+    let mut job = JoinJob::new(&pods.root());
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    for worker in pods.all() {
+        pods.await_metric(worker, "tiderace_copies", |copies| copies == 3.0);
+    }
+    pods.terminate_all();
+
+    for worker in [0, 1] {
+        lose_with_volume(&mut pods, worker);
+    }
+
+    let start_with_consent = |pods: &mut Pods, checkpoint: u64| {
+        for worker in pods.all() {
+            pods.kill(worker);
+        }
+        pods.epoch += 1;
+        order(pods, json!({"id": "second", "hasVolume": true, "expectsState": true, "resumeFromCopies": checkpoint}));
+        pods.start_all();
+    };
+
+    start_with_consent(&mut pods, 0);
+    let (_, message) = pods.exit(0);
+    let (_, named) = message.split_once("set spec.upgrade.resumeFromCopies to ").expect(&message);
+    start_with_consent(&mut pods, named.split(';').next().unwrap().parse().unwrap());
+    job.make_progress();
+    job.await_all_rows();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn a_rescale_removes_a_lost_worker() {
+    let mut pods = pods_with_copies(3);
+    let mut job = JoinJob::new(&pods.root());
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    await_copies(&pods, 0);
+    pods.terminate_all();
+    lose_with_volume(&mut pods, 2);
+
+    // Worker 1 is not its standby.
+    let absent = json!([{"ordinal": 2, "hostedBy": 1}]);
+    order(&mut pods, json!({"id": "second", "hasVolume": true, "previousWorkers": 3, "expectsState": true, "absent": absent}));
+    pods.epoch += 1;
+    pods.shrink(2);
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    job.await_all_rows();
+    job.assert_output_of_one_process();
+}
+
 #[cfg(feature = "kafka")]
 #[test]
 fn every_order_is_counted_once_when_workers_with_copies_are_lost_or_come_back_as_zombies() {

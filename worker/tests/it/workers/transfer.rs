@@ -536,6 +536,7 @@ fn the_oldest_pins_are_removed_from_every_volume_whatever_the_clock_says() {
             let path = site.pods.path(0, "work/.pins/a/pin.json");
             let mut record: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
             record["created_ms"] = (record["created_ms"].as_i64().unwrap() + 86_400_000).into();
+            record.as_object_mut().unwrap().remove("checksum");
             fs::write(path, record.to_string()).unwrap();
         }
     }
