@@ -107,8 +107,7 @@ replace! {
     fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
         // Every loop of a core reads the clock, so even a busy one lets the others run.
         scheduler::pause_now_and_then();
-        let us = origin_us(clock == libc::CLOCK_REALTIME) + scheduler::now_us();
-        *time = timespec { tv_sec: (us / 1_000_000) as _, tv_nsec: (us % 1_000_000 * 1_000) as _ };
+        *time = now(clock == libc::CLOCK_REALTIME);
         0
     }
 
@@ -140,10 +139,12 @@ replace! {
         if ["/proc/self/cgroup", "/proc/self/status", "/proc/meminfo"].contains(&name.as_str()) {
             return failed(libc::ENOENT);
         }
-        match if flags & libc::O_CREAT == 0 { Ok(()) } else { disk::create(&name) } {
-            Ok(()) => disk::opened(real::open64(path, flags, mode), name),
-            Err(errno) => failed(errno),
+        if flags & libc::O_CREAT == 0 {
+            return disk::opened(real::open64(path, flags, mode), name);
         }
+
+        let created = disk::create(&name).map(|()| disk::opened(real::open64(path, flags, mode), name));
+        created.map_or_else(failed, |file| touched(file, file))
     }
 
     fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
@@ -169,11 +170,11 @@ replace! {
         if object_of(file).is_some() {
             return send(file, data, len, 0);
         }
-        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| real::write(file, data, len))
+        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::write(file, data, len)))
     }
 
     fn pwrite64(file: c_int, data: *const c_void, len: size_t, offset: off64_t) -> ssize_t {
-        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| real::pwrite64(file, data, len, offset))
+        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::pwrite64(file, data, len, offset)))
     }
 
     fn fsync(file: c_int) -> c_int {
@@ -382,6 +383,20 @@ unsafe fn futex(word: *const AtomicU32, operation: c_int, value: u32, timeout: *
 
 fn origin_us(is_wall_clock: bool) -> u64 {
     if is_wall_clock { WALL_US.saturating_add_signed(process::clock_skew_us()) } else { BOOTED_US }
+}
+
+fn now(is_wall_clock: bool) -> timespec {
+    let us = origin_us(is_wall_clock) + scheduler::now_us();
+    timespec { tv_sec: (us / 1_000_000) as _, tv_nsec: (us % 1_000_000 * 1_000) as _ }
+}
+
+/// Gives a file the virtual time, in place of the real one that a call has just given it. Passes on that call's `result`.
+fn touched<T>(file: c_int, result: T) -> T {
+    if file > libc::STDERR_FILENO {
+        // SAFETY: the array has the two times that it reads.
+        unsafe { libc::futimens(file, [now(true); 2].as_ptr()) };
+    }
+    result
 }
 
 fn deadline_us(time: Option<&timespec>, is_absolute: bool, is_wall_clock: bool) -> u64 {
