@@ -3,7 +3,8 @@
 //! ```text
 //! simulator [FILTER]                    the tests
 //! simulator --replay SEED               prints the trace of one seed
-//! simulator --soak SECONDS FIRST_SEED   tries seed after seed; further words must be in a seed's layout or faults
+//! simulator --seeds WORD…               lists the first seeds that have these words in their layout or faults
+//! simulator --soak SECONDS FIRST_SEED   tries seed after seed; further words select them likewise
 //! ```
 //! It has a `main` of its own, as only a process with one thread can be forked safely.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
@@ -41,6 +42,7 @@ use crate::workload::{Target, Workload};
 
 /// How many seeds may be tried to find a defect.
 const SEARCHED_SEEDS: usize = 100;
+const LISTED_SEEDS: usize = 20;
 /// What must have happened with at least one seed, and the scripts to try if the first seeds lack it.
 const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("Edit on Machines", |s| s.platform == Platform::Machines && s.faults == [Fault::Edit]),
@@ -147,10 +149,15 @@ fn main() -> ExitCode {
 
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--replay", seed] => replay(number(seed)),
-        ["--soak", seconds, first, ref word @ ..] => {
+        ["--seeds", ref words @ ..] => {
+            for seed in seeds_with_words(0, words).take(LISTED_SEEDS) {
+                println!("{seed} {}", Script::of(seed).summary());
+            }
+            Ok(())
+        }
+        ["--soak", seconds, first, ref words @ ..] => {
             let deadline = Instant::now() + Duration::from_secs(number(seconds));
-            let seeds = (number(first)..).filter(|seed| word.iter().all(|word| Script::of(*seed).summary().contains(word)));
-            explore(seeds.take_while(|_| Instant::now() < deadline)).map(drop)
+            explore(seeds_with_words(number(first), words).take_while(|_| Instant::now() < deadline)).map(drop)
         }
         ref arguments => run_tests(arguments),
     };
@@ -268,6 +275,10 @@ fn a_seed_replays_exactly_in_another_process() -> TestResult {
     }
 
     Ok(())
+}
+
+fn seeds_with_words(first: u64, words: &[&str]) -> impl Iterator<Item = u64> {
+    (first..).filter(|seed| words.iter().all(|word| Script::of(*seed).summary().contains(word)))
 }
 
 /// The first seeds whose scripts suit a test.

@@ -74,10 +74,16 @@ fn used_bytes(folder: &Path) -> u64 {
     files.values().sum()
 }
 
-/// Whether a write to `path` would exceed the volume. One that replaces bytes counts as if it added them.
-fn lacks_room(path: &str, len: usize) -> bool {
-    let is_limited = |volume: &Volume| volume.capacity_bytes < LARGE_BYTES && Path::new(path).starts_with(&volume.folder);
-    of_host(process::host(), |disk| disk.volume.as_ref().is_some_and(is_limited)) && space().1 < len as u64
+/// How many bytes fit into the file at `offset`, or at its end; `None` if its volume has no limit.
+fn room(path: &str, offset: Option<u64>) -> Option<usize> {
+    let volume = of_host(process::host(), |disk| disk.volume.clone())?;
+    if volume.capacity_bytes == LARGE_BYTES || !Path::new(path).starts_with(&volume.folder) {
+        return None;
+    }
+
+    let length = fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let replaced_bytes = length.saturating_sub(offset.unwrap_or(length));
+    Some((space().1 + replaced_bytes) as usize)
 }
 
 pub fn of_host<T>(host: usize, access: impl FnOnce(&mut Disk) -> T) -> T {
@@ -131,13 +137,13 @@ pub(super) fn create(path: &str) -> Result<(), c_int> {
 }
 
 /// Called before a write; returns how many of the bytes are written.
-pub(super) fn write(file: c_int, len: usize) -> Result<usize, c_int> {
+pub(super) fn write(file: c_int, len: usize, offset: Option<u64>) -> Result<usize, c_int> {
     let Some(path) = path_of(file).filter(|path| !path.starts_with(MOUNTS_FOLDER)) else { return Ok(len) };
     trace::effect(format_args!("write {len} bytes to {path}"));
-    if lacks_room(&path, len) {
+    if let Some(room) = room(&path, offset).filter(|room| *room < len) {
         // This is no injected fault, so it excuses no failure.
-        trace::note(format_args!("no room for {len} bytes in {path}"));
-        return Err(libc::ENOSPC);
+        trace::note(format_args!("room for only {room} bytes in {path}"));
+        return if room == 0 { Err(libc::ENOSPC) } else { Ok(room) };
     }
 
     match is_full() {

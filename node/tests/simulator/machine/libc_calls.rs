@@ -170,11 +170,11 @@ replace! {
         if object_of(file).is_some() {
             return send(file, data, len, 0);
         }
-        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::write(file, data, len)))
+        disk::write(file, len, None).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::write(file, data, len)))
     }
 
     fn pwrite64(file: c_int, data: *const c_void, len: size_t, offset: off64_t) -> ssize_t {
-        disk::write(file, len).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::pwrite64(file, data, len, offset)))
+        disk::write(file, len, Some(offset as u64)).map_or_else(|errno| failed(errno) as ssize_t, |len| touched(file, real::pwrite64(file, data, len, offset)))
     }
 
     fn fsync(file: c_int) -> c_int {

@@ -7,6 +7,7 @@ use crate::deployment::Platform;
 use crate::machine::disk::{self, LARGE_BYTES, Volume};
 use crate::machine::network::network;
 use crate::machine::scheduler::unsimulated;
+use crate::models::source;
 use crate::nodes::cluster::Cluster;
 use crate::script::Fault;
 use crate::supervisor::Supervisor;
@@ -15,7 +16,7 @@ use crate::trace::{self, Promise};
 /// A new worker loses its volume within this many effects after it has begun to join its group.
 const JOINING_EFFECTS_MAX: u64 = 30;
 /// The size of a tight volume, as a share of the most that any has held.
-const TIGHT_PERCENT: u64 = 120;
+const TIGHT_PERCENT: u64 = 110;
 /// Long enough for the survivors to begin new copies, µs.
 const REPAIR_US: u64 = 2_000_000;
 
@@ -241,6 +242,7 @@ impl Scenario<Cluster> {
         self.supervisor.hosts().lost = Some(victim);
         self.supervisor.kill(victim);
         self.expect_rows("while one worker is gone");
+        source::produce(99, REPAIR_US);
         self.run_until(REPAIR_US, |_| false);
         self.expect_rows("while the others have no room for more copies");
 
