@@ -133,7 +133,7 @@ const TESTS: [(&str, fn() -> TestResult); 12] = [
         finds(Defect::TrustsStoredRoster, Promise::CleanFailure, |script| script.faults == [Fault::SwappedAddresses])
     }),
     ("finds_a_damaged_raft_log_that_keeps_a_worker_out", || {
-        finds_among(Defect::KeepsDamagedRaftLog, Promise::Progress, [FIRST_DAMAGING_SEED + 1])
+        finds_among(Defect::KeepsDamagedRaftLog, Promise::CleanFailure, [FIRST_DAMAGING_SEED + 1])
     }),
 ];
 

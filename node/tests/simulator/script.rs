@@ -9,7 +9,7 @@ pub const FIRST_DAMAGING_SEED: u64 = 1 << 60;
 /// On which platform and on whose volume, and parts of the files' names.
 pub const DAMAGE: [(Platform, usize, &[&str]); 9] = [
     (Platform::Local, 0, &["/N.json", "undo/N"]),
-    (Platform::Pods, 1, &[".raft/"]),
+    (Platform::Pods, 1, &[".raft/", "N-core-N.json"]),
     (Platform::Local, 0, &[""]),
     (Platform::Local, 1, &[""]),
     (Platform::Local, 2, &[""]),

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_runtime::runtime::defects::Defect;
@@ -191,16 +191,20 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
 
     theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
     link.call(ordinal, Operation::Unstage, &[])?;
-    let ours = link.list(ordinal, is_metadata_only)?;
+    let ours = match link.list(ordinal, is_metadata_only) {
+        // One of these small files is damaged, so all are replaced.
+        Err(Trouble::Peer(_)) if is_metadata_only => BTreeMap::new(),
+        listed => listed?.files,
+    };
     let base = link.copies.standing(link.owner).position;
 
     let mut batch = Batch { base, log_lengths: theirs.log_lengths, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {
         batch.position = Some((link.generation, 0));
-        batch.removals = ours.files.keys().filter(|path| !theirs.files.contains_key(*path)).cloned().collect();
+        batch.removals = ours.keys().filter(|path| !theirs.files.contains_key(*path)).cloned().collect();
         batch.fingerprint = Some(fingerprint(theirs.files.iter().map(|(path, digest)| (path, digest.bytes))));
     }
-    theirs.files.retain(|path, digest| ours.files.get(path) != Some(digest));
+    theirs.files.retain(|path, digest| ours.get(path) != Some(digest));
 
     let total_bytes = theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add);
     let done_bytes = Cell::new(0);

@@ -161,7 +161,7 @@ impl<S: Supervisor> Scenario<S> {
 
     /// After each flip the damaged worker restarts, or the one whose state it is, or that one stays away for a while.
     fn flip_bits(&mut self, host: usize, parts: &[&str]) {
-        self.supervisor.hosts().tolerated.extend([Code::CheckpointDamaged, Code::RaftFailed]);
+        self.supervisor.hosts().tolerated.push(Code::CheckpointDamaged);
         let volumes = Vec::from_iter((0..self.deployment.layout.processes()).map(|worker| self.deployment.folder_of(worker)));
         let mut done = BTreeSet::new();
         while let Some(victim) = unsimulated(|| damage::next_victim(&volumes, host, &done)) {
@@ -174,13 +174,7 @@ impl<S: Supervisor> Scenario<S> {
             trace::count(&format!("flips in {}", victim.kind));
             unsimulated(|| damage::flip_a_bit(&victim.path, &mut self.random));
 
-            if victim.kind.starts_with("raft") {
-                // A local worker may need a new volume.
-                self.supervisor.kill(host);
-                self.run_until(ABSENCE_US, |_| false);
-                self.supervisor.kill(host);
-                self.lose_volume(host);
-            } else if self.random.one_in(3) {
+            if self.random.one_in(3) {
                 self.supervisor.hosts().lost = Some(victim.owner);
                 self.supervisor.kill(victim.owner);
                 self.run_until(ABSENCE_US, |_| false);
