@@ -169,6 +169,12 @@ impl State {
         self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.version)
     }
 
+    /// Whether an earlier run has read all input, so that only its output may be left to publish.
+    #[must_use]
+    pub fn had_finished(&self) -> bool {
+        !self.reopens_finished && self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished)
+    }
+
     /// The workers that haven't reached the current barrier.
     pub fn awaited(&self) -> impl Iterator<Item = usize> {
         self.members.iter().enumerate().filter(|(_, member)| !member.has_reported).map(|(worker, _)| worker)
@@ -439,7 +445,8 @@ impl State {
         self.definition.clone_from(&first.definition);
 
         self.joined_us = first.now_us;
-        self.reopens_finished = first.reopens_finished;
+        // A worker that has restarted since this start's first checkpoint knows that the end is the start's own.
+        self.reopens_finished = joins.iter().all(|join| join.reopens_finished);
         self.next_cut = 0;
         self.postponed_cut = 0;
         Ok(Phase::Store)
@@ -456,7 +463,7 @@ impl State {
     }
 
     fn start_rows(&mut self) -> Result<Phase, Outcome> {
-        if !self.reopens_finished && self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished) {
+        if self.had_finished() {
             return Err(Outcome::Finished);
         }
 
@@ -607,6 +614,17 @@ mod tests {
             let command = Command::Prepared { version: 2, part: Part::default(), time_us: 0, ending, withheld: Vec::new() };
             state.apply(Proposal { worker: 0, ticket: Ticket::default(), command });
             assert_eq!(state.is_waiting(), is_waiting);
+        }
+    }
+
+    #[test]
+    fn a_finished_job_is_reopened_only_if_every_worker_would_do_so() {
+        for (reopens, had_finished) in [([true, true], false), ([true, false], true), ([false, true], true)] {
+            let checkpoint = prepared(Some(Ending::Finished), [0, 0]).checkpoint;
+            let join = Join { cores: 1, vnodes: 2, checkpoint, ..Join::default() };
+            let mut state = State::new(2);
+            report(&mut state, |at| Command::Join(Box::new(Join { reopens_finished: reopens[at], ..join.clone() })));
+            assert_eq!((state.phase, state.had_finished()), (Phase::Store, had_finished), "{reopens:?}");
         }
     }
 

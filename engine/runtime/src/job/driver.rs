@@ -292,7 +292,7 @@ impl Driver {
                 }
                 match (&self.coordinator, self.schedule) {
                     (Some(coordinator), Some(_)) => coordinator.publish(state)?,
-                    (Some(coordinator), None) => coordinator.publish_leftovers(!self.has_finished(state))?,
+                    (Some(coordinator), None) => coordinator.publish_leftovers(!state.had_finished())?,
                     (None, _) => {}
                 }
                 Command::Published { version, next_cut: self.earliest_cut() }
@@ -352,19 +352,13 @@ impl Driver {
         })?;
         self.awaits_first_checkpoint = coordinator.cuts_at_once;
 
-        if self.has_finished(state) {
+        if state.had_finished() {
             self.open_gate(|gate| _ = gate.plan.set(None));
         } else if !Defect::PublishesBeforeChecking.is_on() {
             self.load(state)?;
         }
 
         coordinator.begin(state, &run)
-    }
-
-    /// Whether an earlier run has read all input, so that only its output may be left to publish.
-    fn has_finished(&self, state: &State) -> bool {
-        let reopens = self.setup.options.checkpoints.as_ref().is_some_and(|options| options.reopens_finished);
-        !reopens && state.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished)
     }
 
     /// Cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.
@@ -419,7 +413,7 @@ impl Driver {
             coordinator.remove_uncommitted()?;
         }
 
-        let Some((number, run)) = self.run.as_ref().filter(|_| !self.has_finished(state)) else { return Ok(Vec::new()) };
+        let Some((number, run)) = self.run.as_ref().filter(|_| !state.had_finished()) else { return Ok(Vec::new()) };
         let Setup { graph, placement, gate, peers, .. } = &self.setup;
         if let Some(peers) = peers {
             peers.connect(*number);
