@@ -23,7 +23,7 @@ pub enum Defect {
     CopiesWithoutRoom,
     /// A worker that a rescale adds needs the volume of its first claim, although that has no state.
     NeedsVolumeWithoutState,
-    /// A host acts on its stored roster before it has asked the others.
+    /// A host refuses its stored roster if two members have the same address there, before it can learn of their new ones.
     TrustsStoredRoster,
     /// A worker with a damaged Raft log fails at every start.
     KeepsDamagedRaftLog,

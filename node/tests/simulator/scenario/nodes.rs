@@ -1,5 +1,6 @@
 //! Changes of a job of nodes, with faults inside them.
 
+use tiderace_base::error::Code;
 use tiderace_crds::admin::v1::AbsentWorker;
 
 use super::{Changes, STUCK_US, Scenario, new_location};
@@ -90,6 +91,9 @@ impl Scenario<Cluster> {
         if self.deployment.platform == Platform::Pods {
             return self.supervisor.replace_pods(&self.deployment, absent, self.random.one_in(2));
         }
+
+        // A host exits once a majority has gone on with another job file.
+        self.supervisor.hosts().tolerated.push(Code::PeerMismatch);
 
         let lost = self.supervisor.hosts().lost;
         let mut hosts = Vec::from_iter((0..workers.max(self.deployment.layout.processes())).filter(|host| Some(*host) != lost));
