@@ -494,7 +494,7 @@ impl Host {
 
         // Before the state changes, after which the process may exit at any time.
         if let Some(path) = &self.termination_log {
-            super::termination::write_problems(path, problems);
+            crate::termination::write_problems(path, problems);
         }
         self.set_state(WorkerState::Failed);
     }

@@ -18,7 +18,7 @@ use crate::machine::disk::MOUNTS_FOLDER;
 use crate::machine::scheduler::unsimulated;
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// For a bucket, in place of a default that would make each seed take longer.
+/// Also for a bucket and for hung disks, whose defaults would make each seed take longer.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 pub const SHARE_DELAY: Duration = Duration::from_secs(6);
 
@@ -70,7 +70,7 @@ impl NodeSpec {
             ordinal: Some(host as u16),
             listen_address: Some(addresses[host].into()),
             drain_timeout: DRAIN_TIMEOUT,
-            failover_timeout: is_remote(&self.deployment.location).then_some(FAILOVER_TIMEOUT),
+            failover_timeout: Some(FAILOVER_TIMEOUT),
             pin: false,
             ..Config::default()
         };
