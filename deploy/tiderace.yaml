@@ -882,6 +882,14 @@ spec:
                     maximum: 86400
                     minimum: 10
                     type: integer
+                  resumeFromCopies:
+                    description: |-
+                      The number of a checkpoint whose copies the job may resume from after most of its volumes were lost. The error TR-5003 names
+                      it. If the job has had a later checkpoint, the output since then repeats, and rows that webhooks have acknowledged are lost.
+                    format: int64
+                    minimum: 0
+                    nullable: true
+                    type: integer
                   rollback:
                     default: Never
                     description: Whether to roll back a changed job that is not ready
@@ -1421,6 +1429,13 @@ spec:
                               worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
+                      resumeFromCopies:
+                        description: The checkpoint whose remaining copies the workers
+                          may resume from.
+                        format: int64
+                        minimum: 0
+                        nullable: true
+                        type: integer
                       snapshot:
                         description: The StreamingSnapshot of the state from before
                           the change, and the name of its pin.
@@ -1942,6 +1957,13 @@ spec:
                               worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
+                      resumeFromCopies:
+                        description: The checkpoint whose remaining copies the workers
+                          may resume from.
+                        format: int64
+                        minimum: 0
+                        nullable: true
+                        type: integer
                       snapshot:
                         description: The StreamingSnapshot of the state from before
                           the change, and the name of its pin.

@@ -857,6 +857,14 @@ spec:
                     maximum: 86400.0
                     minimum: 10.0
                     type: integer
+                  resumeFromCopies:
+                    description: |-
+                      The number of a checkpoint whose copies the job may resume from after most of its volumes were lost. The error TR-5003 names
+                      it. If the job has had a later checkpoint, the output since then repeats, and rows that webhooks have acknowledged are lost.
+                    format: int64
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   rollback:
                     default: Never
                     description: >-
@@ -1376,6 +1384,12 @@ spec:
                               worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
+                      resumeFromCopies:
+                        description: The checkpoint whose remaining copies the workers may resume from.
+                        format: int64
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
                       snapshot:
                         description: >-
                           The StreamingSnapshot of the state from before the change, and the name of its
@@ -1874,6 +1888,12 @@ spec:
                               worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
+                      resumeFromCopies:
+                        description: The checkpoint whose remaining copies the workers may resume from.
+                        format: int64
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
                       snapshot:
                         description: >-
                           The StreamingSnapshot of the state from before the change, and the name of its
