@@ -50,7 +50,10 @@ impl Module {
                 continue;
             }
 
-            if let Some(item) = line.strip_prefix("pub ") {
+            if line == "id!(" {
+                let definition = lines.find(|line| !line.trim_start().starts_with("///")).unwrap();
+                items.push(format!("struct {}", definition.trim()));
+            } else if let Some(item) = line.strip_prefix("pub ") {
                 let mut item = item.to_owned();
                 while item.starts_with("use ") && !item.ends_with(';') {
                     item.push_str(lines.next().unwrap());
