@@ -117,6 +117,7 @@ pub fn inspect_log(device: &mut (impl Device + ?Sized), entries: usize) -> Resul
 
 /// How much of a segment of a write-ahead log recovery would keep; `None` if it would find damage. A file that this version cannot
 /// judge counts as whole.
+#[doc(hidden)]
 #[must_use]
 pub fn intact_segment_bytes(name: &str, bytes: &[u8]) -> Option<usize> {
     if FileName::new(name).and_then(|name| SegmentKind::Wal.base(&name)).is_none() {
