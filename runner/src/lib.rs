@@ -1,12 +1,13 @@
 //! Runs a planned job. `tiderace run`, its worker processes, nodes, `Pipeline` and the simulator are its hosts.
 //!
 //! ```text
-//! SQL ─▶ Restore, or a start order ─▶ plan ─▶ Runner ─▶ one Run after another ─▶ Events
-//!             stored state                      ▲ alone, or as a Member of a Group
+//! SQL ─▶ Choice of stored state ─▶ plan ─▶ Runner ─▶ one Run after another ─▶ Events
+//!        by Restore or an order             ▲ alone, or as a Member of a Group
 //! ```
 //! This crate is internal, and may change with any release. See `docs/design/runner.md`.
 #![doc(hidden)]
 
+mod choice;
 #[cfg(feature = "cluster")]
 pub mod copies;
 mod events;

@@ -1,4 +1,4 @@
-//! Chooses the state of a job that has one checkpoint directory, and brings it into the job's plan and shape.
+//! Reads the state of a job that has one checkpoint directory, and brings the chosen one into the job's plan and shape.
 
 use std::path::Path;
 
@@ -9,7 +9,10 @@ use tiderace_runtime::runtime::remote::WorkingDirectory;
 use tiderace_runtime::runtime::restore::{self, Migration, Prepared, Request, Scratch, Shape, StoredCheckpoint, Target};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint};
 
+use crate::choice::{Choice, Source};
 use crate::first_error;
+
+type Chosen = Source<(Savepoint, RestoreMode), StoredCheckpoint>;
 
 /// Which state a job starts from. By default that is its newest checkpoint, all of which must fit.
 #[derive(Default)]
@@ -34,9 +37,7 @@ pub struct Restore {
     /// The requests in the directory when the job was planned.
     resync: Vec<ResyncRequest>,
     sql: String,
-    /// The newest checkpoint in the job's own directory.
-    own: Option<StoredCheckpoint>,
-    savepoint: Option<(Savepoint, RestoreMode)>,
+    source: Chosen,
 }
 
 impl Restore {
@@ -49,15 +50,16 @@ impl Restore {
         StatePolicy { savepoint, previous, allow_dropped_state }: StatePolicy<'_>,
     ) -> Result<(Self, JobPlan), Diagnostics> {
         let own = StoredCheckpoint::open(working.path())?;
-        if let Some((savepoint, mode)) = &savepoint {
-            savepoint.check_restore(own.as_ref(), *mode)?;
+        let source = Choice::in_one_folder(savepoint, own).start(Ok)?;
+        if let Source::Savepoint { savepoint: (savepoint, mode), replaced } = &source {
+            savepoint.check_restore(replaced.as_ref(), *mode)?;
         }
 
-        let stored = savepoint.as_ref().map(|(savepoint, _)| savepoint.checkpoint()).or(own.as_ref());
+        let stored = checkpoint_of(&source);
         let mut options = RestoreOptions::default();
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
         options.allow_dropped_state = allow_dropped_state;
-        options.is_savepoint = savepoint.is_some();
+        options.is_savepoint = matches!(source, Source::Savepoint { .. });
         options.resync = crate::resync::read(working.path())?;
         options.lists_tables = true;
 
@@ -70,7 +72,7 @@ impl Restore {
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
 
         Ok((
-            Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), own, savepoint },
+            Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), source },
             plan,
         ))
     }
@@ -87,7 +89,7 @@ impl Restore {
 
     /// The checkpoint that the job starts from.
     pub fn stored(&self) -> Option<&StoredCheckpoint> {
-        self.savepoint.as_ref().map(|(savepoint, _)| savepoint.checkpoint()).or(self.own.as_ref())
+        checkpoint_of(&self.source)
     }
 
     /// Where the job runs with `options`: in this process, or in each of `workers` processes.
@@ -98,7 +100,7 @@ impl Restore {
         let scratch = Scratch::new(options.memory_bytes.saturating_mul(count), options.state_directory.clone());
         let new = if workers.is_some() { Target::of_workers } else { Target::of_process };
         let mut target = new(self.directory(), shape, plan.definition(), scratch);
-        target.new_job = self.savepoint.as_ref().is_some_and(|(_, mode)| *mode != RestoreMode::Continue);
+        target.new_job = matches!(&self.source, Source::Savepoint { savepoint: (_, mode), .. } if *mode != RestoreMode::Continue);
         Ok(target)
     }
 
@@ -108,6 +110,14 @@ impl Restore {
         let mut request = Request::new(self.stored(), &plan.graph, &self.migration, &plan_again);
         request.progress = progress;
         restore::prepare(request, target)
+    }
+}
+
+fn checkpoint_of(source: &Chosen) -> Option<&StoredCheckpoint> {
+    match source {
+        Source::Savepoint { savepoint: (savepoint, _), .. } => Some(savepoint.checkpoint()),
+        Source::Newest { checkpoint, .. } | Source::Earlier { checkpoint, .. } => Some(checkpoint),
+        Source::Empty(_) => None,
     }
 }
 

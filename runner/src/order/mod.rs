@@ -1,18 +1,22 @@
-//! Chooses the state of a job in pods, as the operator's start order says. See `docs/design/restore.md`.
+//! Prepares the state of a job in pods, as the operator's start order says. See `docs/design/restore.md`.
 
 pub mod changes;
-mod choice;
 mod newest_snapshot;
+mod outcome;
 mod owner;
+mod prepare;
 mod record;
+mod starting;
 
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use tiderace_base::error::Result;
 
-pub use self::choice::{Found, Move, Outcome, Starting};
+pub use self::outcome::{Found, Outcome};
 pub use self::record::{StartRecord, rank};
+pub use self::starting::Starting;
+pub use crate::choice::Move;
 
 /// How worker 0 reaches the checkpoints of all workers.
 pub trait Volumes {

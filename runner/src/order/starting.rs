@@ -1,53 +1,21 @@
-//! Carries out a start order on worker 0: chooses the state to start from, and prepares it for the job's plan and shape.
-//!
-//! | policy | tries, in this order |
-//! |---|---|
-//! | `Keep` | the newest checkpoint |
-//! | `AllowDropped` | the newest checkpoint, dropping what doesn't fit; an empty start |
-//! | `KeepOrEmpty` | the newest checkpoint; an earlier one of this very job; an empty start |
-//! | `Stateless` | a checkpoint of this very job and shape; an empty start |
+//! Carries out a start order on worker 0: reads what the volumes have, and starts from the source that [`Choice`] picks.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Diagnostics};
 use tiderace_connect::connect::{ReplicationSlot, Secrets, SourceRef};
 use tiderace_crds::admin::v1::{self, RestoreOrder, StartOrder, StartSource, StartedFrom, StatePolicy};
-use tiderace_planner::plan::{Edition, OperatorVerdict, Planner, PreviousJob, RestoreOptions, RestorePlan, Verdict};
+use tiderace_planner::plan::{OperatorVerdict, Planner, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 use tiderace_runtime::runtime::remote::{Say, WorkingDirectory};
-use tiderace_runtime::runtime::restore::{self, Migration, Request, Scratch, Shape, StoredCheckpoint, Target};
+use tiderace_runtime::runtime::restore::{self, Scratch, Shape, StoredCheckpoint};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, is_of_tables};
 
 use super::changes::{self, ALL_OPERATORS, OPERATORS_MAX};
-use super::{Gathered, StartRecord, Volumes, hash_of, newest_snapshot, rank};
-use crate::{first_error, workers_text};
-
-/// What all workers need to start the run that was prepared.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Outcome {
-    /// The folder on each volume; empty in a bucket.
-    pub folder: String,
-    /// The job record, with its [`StartRecord`].
-    pub record: String,
-    pub started: StartedFrom,
-    pub reopens_finished: bool,
-    /// The format of the job's newest checkpoint before this start.
-    pub format: Option<u32>,
-    /// The workers that own no vnodes.
-    pub idle_workers: Vec<usize>,
-}
-
-/// How the checkpoint directory compares with that of the revision that ran last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Move {
-    /// It is the same, or nothing is known.
-    None,
-    /// That revision had no checkpoints.
-    FromNowhere,
-    /// It had the same by default, which applies only with a start order.
-    ByDefault,
-    FromElsewhere,
-}
+use super::prepare::Chosen;
+use super::{Found, Gathered, Outcome, StartRecord, Volumes, hash_of, newest_snapshot, rank};
+use crate::choice::{Choice, EmptyStart, Move, Origin, Policy, Source};
+use crate::workers_text;
 
 /// The job that is to start.
 #[derive(Clone)]
@@ -85,77 +53,8 @@ pub struct Starting<'a> {
     pub restores: Vec<String>,
 }
 
-/// The newest checkpoint of a folder.
-pub struct Found {
-    pub folder: String,
-    pub stored: StoredCheckpoint,
-    pub start: Option<StartRecord>,
-    /// Whether the starting job wrote it, on whatever cores, and apart from options that leave the state valid.
-    pub is_same_job: bool,
-}
-
-/// A start whose state is chosen.
-struct Chosen<'a> {
-    folder: &'a str,
-    /// `None` for a folder that only this worker has.
-    gathered: Option<&'a dyn Gathered>,
-    stored: Option<&'a StoredCheckpoint>,
-    planned: RestorePlan,
-    started: StartedFrom,
-    is_new_job: bool,
-    has_replaced_state: bool,
-    /// The plan of `stored`, if none of its state is used.
-    discarded: Option<tiderace_planner::plan::JobPlan>,
-    /// Fetches the tables of `stored`, if that is a savepoint.
-    fetch_savepoint: Option<&'a dyn Fn() -> Result<(), Diagnostic>>,
-}
-
-impl Outcome {
-    /// The planner with which every worker plans the job.
-    pub fn planner(&self, planner: &Planner) -> Result<Planner, Diagnostic> {
-        let start = StartRecord::of(&self.record)?.ok_or_else(|| Diagnostic::internal("a prepared start has no record"))?;
-        Ok(start.with_rules(planner)?.inherit(&self.record))
-    }
-}
-
-impl Found {
-    /// Whether the order has this checkpoint of its own.
-    pub fn is_of(&self, order: &StartOrder) -> bool {
-        self.start.as_ref().is_some_and(|start| start.started.order_id == order.id)
-    }
-
-    /// The start of a worker whose order is done, and whose state needs no preparation.
-    pub fn as_outcome(&self, order: &StartOrder) -> Outcome {
-        Outcome {
-            folder: self.folder.clone(),
-            record: self.stored.record().unwrap_or_default().to_owned(),
-            started: self.resumed(order),
-            reopens_finished: false,
-            format: Some(self.stored.format()),
-            idle_workers: self.stored.idle_workers(),
-        }
-    }
-
-    fn resumed(&self, order: &StartOrder) -> StartedFrom {
-        let version = self.stored.version();
-        let mut started = StartedFrom::new(&order.id, StartSource::Checkpoint, format!("resumed from checkpoint {version}"));
-        started.checkpoint = Some(version);
-
-        if let Some(StartRecord { started: first, .. }) = self.start.clone().filter(|_| self.is_of(order)) {
-            started.changes = first.changes;
-            started.dropped = first.dropped;
-            started.pin = first.pin;
-            started.advice = first.advice;
-            started.is_committed = true;
-        }
-
-        started
-    }
-
-    fn restores(&self) -> Vec<String> {
-        self.start.as_ref().map(StartRecord::restores).unwrap_or_default()
-    }
-}
+/// A checkpoint, and the folder of all workers that has it.
+type Candidate<'a> = (&'a Found, &'a dyn Gathered);
 
 impl Starting<'_> {
     /// The planner for a checkpoint. An order keeps the modules that it began with, even if their files change.
@@ -211,20 +110,59 @@ impl Starting<'_> {
         Ok(Outcome { format: found.map(|found| found.stored.format()), ..outcome })
     }
 
-    /// `earlier` has the other folders, the newest first.
-    fn choose(
-        &self,
-        volumes: &dyn Volumes,
-        newest: Option<(&Found, &dyn Gathered)>,
-        earlier: &[String],
-    ) -> Result<Outcome, Diagnostics> {
-        let is_applied = |restore: &RestoreOrder| {
-            newest.is_some_and(|(found, _)| found.is_of(self.order)) || restore.ids().any(|id| self.restores.contains(id))
+    /// `folders` has the other folders, the newest first.
+    fn choose(&self, volumes: &dyn Volumes, newest: Option<Candidate<'_>>, folders: &[String]) -> Result<Outcome, Diagnostics> {
+        let origin = newest.map(|(found, _)| self.origin_of(found)).unwrap_or_default();
+        let is_applied = |restore: &RestoreOrder| origin.is_same_order || restore.ids().any(|id| self.restores.contains(id));
+        let earlier = OnceCell::new();
+        let find_earlier = || {
+            let (found, gathered) = earlier.get_or_init(|| self.find_earlier(volumes, folders)).as_ref()?;
+            Some((found, &**gathered))
         };
-        match (self.order.restore.as_ref().filter(|restore| !is_applied(restore)), newest) {
-            (Some(restore), _) => self.restore(volumes, restore, newest),
-            (None, None) => self.start_first(volumes),
-            (None, Some((found, gathered))) => self.follow_policy(volumes, found, gathered, earlier),
+
+        let choice = Choice {
+            policy: match self.order.state {
+                StatePolicy::Keep => Policy::Keep,
+                StatePolicy::KeepOrEmpty => Policy::KeepOrEmpty,
+                StatePolicy::Stateless => Policy::Stateless,
+                _ => Policy::AllowDropped,
+            },
+            savepoint: self.order.restore.as_ref().filter(|restore| !is_applied(restore)),
+            newest,
+            origin,
+            earlier: &find_earlier,
+            moved: self.moved,
+            expects_state: self.order.expects_state,
+            was_checkpointed: self.was_checkpointed,
+            has_slot: self.has_slot,
+        };
+        choice.start(|source| self.start_from(volumes, source))
+    }
+
+    fn origin_of(&self, found: &Found) -> Origin {
+        Origin {
+            is_same_job: found.is_same_job,
+            is_same_shape: found.stored.shape() == self.shape,
+            is_same_order: found.is_of(self.order),
+            had_order: found.start.is_some(),
+            has_replaced_state: found.start.as_ref().is_some_and(|start| start.has_replaced_state),
+        }
+    }
+
+    fn start_from(&self, volumes: &dyn Volumes, source: Source<&RestoreOrder, Candidate<'_>>) -> Result<Outcome, Diagnostics> {
+        match source {
+            Source::Savepoint { savepoint, replaced } => self.restore(volumes, savepoint, replaced),
+            Source::Newest { checkpoint: (found, gathered), is_outdated } => {
+                let source = if is_outdated { StartSource::EarlierCheckpoint } else { StartSource::Checkpoint };
+                self.resume(found, Some(gathered), source, None)
+            }
+            Source::Earlier { checkpoint: (found, gathered), left } => {
+                self.resume(found, Some(gathered), StartSource::EarlierCheckpoint, Some(self.leave(left)?))
+            }
+            Source::Empty(reason) => {
+                let (started, replaced) = self.describe_empty(reason)?;
+                self.start_empty(volumes, started, replaced)
+            }
         }
     }
 
@@ -234,67 +172,16 @@ impl Starting<'_> {
         Ok(Some((self.examine(folder, stored)?, gathered)))
     }
 
-    fn follow_policy(
-        &self,
-        volumes: &dyn Volumes,
-        newest: &Found,
-        gathered: &dyn Gathered,
-        earlier: &[String],
-    ) -> Result<Outcome, Diagnostics> {
-        let policy = self.order.state;
-        let is_done = newest.is_of(self.order);
-        let is_outdated = !is_done
-            && match self.moved {
-                Move::None => false,
-                Move::ByDefault => newest.start.is_none(),
-                Move::FromNowhere | Move::FromElsewhere => true,
-            };
-
-        if is_outdated && self.moved == Move::FromElsewhere && policy == StatePolicy::Keep {
-            return Err(directory_changed().into());
-        }
-
-        if is_outdated && (!newest.is_same_job || self.has_slot) {
-            let message = "started with empty state, as the checkpoint in its directory is not of the revision that ran last";
-            let mut started = StartedFrom::new(&self.order.id, StartSource::Empty, message);
-            started.pin = self.pin(gathered, self.mirror.is_some())?;
-            started.dropped = vec![ALL_OPERATORS.to_owned()];
-            return self.start_empty(volumes, started, Some(&newest.stored));
-        }
-
-        let source = if is_outdated { StartSource::EarlierCheckpoint } else { StartSource::Checkpoint };
-        let is_unchanged = newest.is_same_job && (is_done || newest.stored.shape() == self.shape);
-        if is_unchanged || policy == StatePolicy::Keep {
-            return self.resume(newest, Some(gathered), source, None);
-        }
-
-        let may_go_back = matches!(policy, StatePolicy::KeepOrEmpty | StatePolicy::Stateless) && !self.has_slot;
-        let way_back = if may_go_back { self.find_earlier(volumes, earlier) } else { None };
-
-        // Taking back a change that dropped state asks for that state, even if the little that came since would fit.
-        let is_taken_back =
-            way_back.is_some() && !newest.is_same_job && newest.start.as_ref().is_some_and(|one| one.has_replaced_state);
-        let mut why = "the job has changed, and its upgrade mode is Stateless".to_owned();
-        if policy != StatePolicy::Stateless && !is_taken_back {
-            match self.resume(newest, Some(gathered), source, None) {
-                Err(errors) if errors.0.iter().all(is_incompatible) => why = first_error(errors).message,
-                resumed => return resumed,
-            }
-        }
-
+    /// Pins a checkpoint that the job leaves behind, and describes what it loses.
+    fn leave(&self, (found, gathered): Candidate<'_>) -> Result<StartedFrom, Diagnostic> {
         let mut left = StartedFrom::new(&self.order.id, StartSource::Empty, "");
-        let verdicts = self.plan(&self.planner, &newest.stored, false).map(|planned| planned.verdicts).unwrap_or_default();
+        let verdicts = self.plan(&self.planner, &found.stored, false).map(|planned| planned.verdicts).unwrap_or_default();
         left.changes = changes::changes(&verdicts, self.secrets);
         left.dropped = all_state(&verdicts);
 
         // The folder stays for some time as an earlier revision. A bucket has only one.
         left.pin = self.pin(gathered, self.mirror.is_some())?;
-        if let Some((found, gathered)) = &way_back {
-            return self.resume(found, Some(&**gathered), StartSource::EarlierCheckpoint, Some(left));
-        }
-
-        left.message = format!("started without the state of checkpoint {}: {why}", newest.stored.version());
-        self.start_empty(volumes, left, Some(&newest.stored))
+        Ok(left)
     }
 
     /// The newest of `folders` that this very job has written, and that is still complete.
@@ -363,24 +250,31 @@ impl Starting<'_> {
         })
     }
 
-    /// The start of a job whose directory has no checkpoint.
-    fn start_first(&self, volumes: &dyn Volumes) -> Result<Outcome, Diagnostics> {
+    /// Also pins and returns the checkpoint that the start replaces.
+    fn describe_empty<'c>(
+        &self,
+        reason: EmptyStart<Candidate<'c>>,
+    ) -> Result<(StartedFrom, Option<&'c StoredCheckpoint>), Diagnostic> {
         let mut started = StartedFrom::new(&self.order.id, StartSource::Empty, "started with empty state");
-        if self.was_checkpointed || self.order.expects_state && self.moved != Move::FromElsewhere {
-            return Err(Diagnostic::new(Code::StateLost, "the job has had a checkpoint, but its checkpoint directory has none")
-                .hint("reattach the job's volume, or restore a snapshot with spec.restoreFrom; `tiderace error TR-5003` has more")
-                .into());
-        }
-
-        if self.order.expects_state {
-            if self.order.state == StatePolicy::Keep {
-                return Err(directory_changed().into());
+        match reason {
+            EmptyStart::First => Ok((started, None)),
+            EmptyStart::Moved => {
+                started.message += ", as 'checkpoint.directory' has changed; the earlier directory still has its checkpoints";
+                started.dropped = vec![ALL_OPERATORS.to_owned()];
+                Ok((started, None))
             }
-            started.message += ", as 'checkpoint.directory' has changed; the earlier directory still has its checkpoints";
-            started.dropped = vec![ALL_OPERATORS.to_owned()];
+            EmptyStart::Outdated((found, gathered)) => {
+                started.message += ", as the checkpoint in its directory is not of the revision that ran last";
+                started.pin = self.pin(gathered, self.mirror.is_some())?;
+                started.dropped = vec![ALL_OPERATORS.to_owned()];
+                Ok((started, Some(&found.stored)))
+            }
+            EmptyStart::Unfit((found, gathered), why) => {
+                let mut started = self.leave((found, gathered))?;
+                started.message = format!("started without the state of checkpoint {}: {why}", found.stored.version());
+                Ok((started, Some(&found.stored)))
+            }
         }
-
-        self.start_empty(volumes, started, None)
     }
 
     fn start_empty(
@@ -435,7 +329,7 @@ impl Starting<'_> {
         &self,
         volumes: &dyn Volumes,
         order: &RestoreOrder,
-        own: Option<(&Found, &dyn Gathered)>,
+        own: Option<Candidate<'_>>,
     ) -> Result<Outcome, Diagnostics> {
         let uri = &match &order.newest_of {
             Some(job) => {
@@ -578,93 +472,6 @@ impl Starting<'_> {
         }
     }
 
-    fn download_tables(&self) -> Result<(), Diagnostic> {
-        self.mirror.map_or(Ok(()), |mirror| mirror.download_tables(self.progress))
-    }
-
-    fn prepare(&self, chosen: Chosen<'_>) -> Result<Outcome, Diagnostics> {
-        let Chosen { folder, gathered, stored, planned, mut started, is_new_job, has_replaced_state, discarded, fetch_savepoint } =
-            chosen;
-
-        // Otherwise the other workers would plan by other rules, or for no stored state.
-        let can_plan_again = !started.is_committed && discarded.is_none();
-        let (plan, mut migration): (_, Migration) = planned.into_parts();
-
-        // They would also plan for the checkpoint's tables.
-        let can_plan_again = can_plan_again && plan.table_check().is_none();
-
-        // A conversion that is refused must be so here, while another state can still be chosen.
-        let has_fallback = self.order.state != StatePolicy::Keep && fetch_savepoint.is_none();
-        let can_plan_again = can_plan_again && !(has_fallback && migration.converts());
-        if let Some(discarded) = discarded {
-            migration.old = Some(discarded.graph);
-        }
-
-        if let Some(advice) = started.advice.as_ref().filter(|_| !started.is_committed) {
-            started.message += &format!(". {advice}");
-        } else if let Some(pin) = started.pin.as_ref().filter(|_| !started.dropped.is_empty() && !started.is_committed) {
-            // An ordered pin becomes the snapshot of that name, and is then released.
-            let source = if self.order.pin.is_some() { format!("the snapshot {pin}") } else { format!("pin:{pin}") };
-            started.message += &format!("; to get it back, restore {source} in mode Rewind");
-        }
-
-        started.message = self.secrets.redact(&started.message);
-        let mut start = StartRecord {
-            started: started.clone(),
-            restore: self.order.restore.as_ref().map(|restore| restore.id.clone()),
-            earlier_restores: self.restores.clone(),
-            owner: self.owner(),
-            identity: String::new(),
-            is_first_edition: plan.edition() == Edition::First,
-            plan_version: plan.version().number(),
-            has_replaced_state,
-            rank_min: self.rank_min,
-        };
-        start.add_restores(self.order.restore.iter().flat_map(RestoreOrder::ids).chain(&self.order.applied_restores));
-
-        // Every worker plans the job like this, now and after a restart.
-        let planner = start.with_rules(&self.planner)?.inherit(&migration.record);
-        let again = planner.plan(self.sql)?;
-        start.identity = hash_of(&[again.identity()]);
-        migration.record = start.added_to(&migration.record)?;
-
-        let definition = again.definition();
-        let scratch = self.scratch.clone();
-        let mut target = match (gathered, stored) {
-            (Some(gathered), _) if self.mirror.is_none() || self.shape.workers > 1 => {
-                Target::of_workers(gathered.directory(), self.shape, definition, scratch)
-            }
-            (Some(gathered), _) => Target::of_process(gathered.directory(), self.shape, definition, scratch),
-            (None, Some(stored)) => Target::of_process(stored.directory(), self.shape, definition, scratch),
-            (None, None) => return Err(Diagnostic::internal("a start has no directory").into()),
-        };
-        target.new_job = is_new_job;
-
-        // Other workers may have resumed by themselves, with the owners that the order has chosen before.
-        let chosen = stored.filter(|stored| started.is_committed && stored.shape() == self.shape);
-        target.idle_workers = chosen.map_or_else(|| self.absent.clone(), StoredCheckpoint::idle_workers);
-        target.allows_stale_rows = started.source == StartSource::Savepoint
-            && self.order.restore.as_ref().is_some_and(|restore| restore.allow_stale_rows);
-
-        let plan_again = || planner.plan(self.sql).map(|plan| plan.graph).map_err(first_error);
-        let fetch = || self.download_tables().and_then(|()| gathered.map_or(Ok(()), Gathered::fetch_state));
-        let fetch_outboxes = || gathered.map_or(Ok(()), Gathered::fetch_outboxes);
-        let mut request = Request::new(stored, &plan.graph, &migration, &plan_again);
-
-        request.fetch_outboxes = &fetch_outboxes;
-        request.exporters = gathered.and_then(Gathered::exporters);
-        request.progress = self.progress;
-        request.is_cancelled = self.is_cancelled;
-        request.fetch = fetch_savepoint.unwrap_or(&fetch);
-        request.can_plan_again = can_plan_again;
-        let prepared = restore::prepare(request, &target)?;
-
-        // Staged state of a finished job must be committed too, or it would still need the volumes that it came from.
-        let reopens_finished = prepared.reopens_finished || prepared.is_staged;
-        let folder = folder.to_owned();
-        let idle_workers = prepared.idle_workers;
-        Ok(Outcome { folder, record: migration.record, started, reopens_finished, format: None, idle_workers })
-    }
 }
 
 const RESTORE_HINT: &str = "to resume the job as it is, remove spec.restoreFrom; to replace its state and write the output since the \
@@ -676,19 +483,9 @@ const SLOT_RESET_ADVICE: &str = "The job reads its tables anew, so its targets k
 const SLOT_ADVANCE_ADVICE: &str = "A replication slot cannot go back, so no pin or snapshot can restore that state. To rebuild it, \
     apply the previous SQL with its sinks pointed at empty targets, and spec.upgrade.mode: Stateless";
 
-/// Whether the state doesn't fit the job, as opposed to a failure of a disk or a server.
-fn is_incompatible(error: &Diagnostic) -> bool {
-    matches!(error.code, Code::CheckpointMismatch | Code::CheckpointUnsupported)
-}
-
 /// The names of everything that had state. Never empty.
 fn all_state(verdicts: &[OperatorVerdict]) -> Vec<String> {
     let had_state = verdicts.iter().filter(|one| one.verdict != Verdict::New);
     let names: Vec<String> = had_state.map(|one| one.name.clone()).collect();
     if (1..=OPERATORS_MAX).contains(&names.len()) { names } else { vec![ALL_OPERATORS.to_owned()] }
-}
-
-fn directory_changed() -> Diagnostic {
-    Diagnostic::new(Code::CheckpointMismatch, "'checkpoint.directory' has changed, so the job would lose its state")
-        .hint("take the change back; to move the state, take a snapshot and name it in spec.restoreFrom")
 }
