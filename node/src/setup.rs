@@ -1,7 +1,7 @@
 //! What all runs of a process have in common: the plan, the checkpoints to start from, and the Raft group.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tiderace_crds::admin::v1::{StartOrder, StartSource, StatePolicy};
@@ -28,7 +28,7 @@ use crate::secrets;
 use crate::serving::Resources;
 use crate::start::Start;
 use crate::state::{Context, Located, Orders, Problems, copies, one, ordered, unordered};
-use crate::transfer::{Checkpoints, Transfer, problem_with};
+use crate::transfer::{BucketFollower, Checkpoints, problem_with};
 use crate::volume::folders;
 
 /// How often a pod that is not a worker checks whether it is asked to stop.
@@ -70,7 +70,7 @@ pub(crate) struct Setup<'a> {
     /// With the secrets of the current run.
     planner: Mutex<(Planner, Secrets)>,
     has_order: bool,
-    repeat: Option<Arc<Transfer>>,
+    follower: Option<BucketFollower>,
     pub plan_hash: String,
     pub options: RunOptions,
     /// Whether the checkpoints may outlive the working directory; `None` without checkpoints.
@@ -139,7 +139,7 @@ impl<'a> Setup<'a> {
         };
         host.set_waiting(None);
 
-        let Located { planner, plan, checkpoints, mirror, repeat, absent } = located?;
+        let Located { planner, plan, checkpoints, mirror, follower, absent } = located?;
         orders.transfer.set_job(planner.clone(), &file.sql);
         for rule in plan.withheld_rules().iter().filter(|_| checkpoints.is_some()) {
             tracing::warn!(version = %plan.version(), withheld_rule = %rule, "resuming with the plan version of the checkpoint");
@@ -193,7 +193,7 @@ impl<'a> Setup<'a> {
             secrets_directory: config.secrets_directory.clone(),
             planner: Mutex::new((planner, secrets)),
             has_order: order.is_some(),
-            repeat,
+            follower,
             plan_hash,
             options,
             keeps_slots: directory.map(may_outlive_job),
@@ -221,7 +221,7 @@ impl<'a> Setup<'a> {
             }
         }
 
-        self.repeat.as_ref().zip(self.mirror.as_ref()).map_or(Ok(()), |(transfer, mirror)| transfer.follow_again(mirror.path()))
+        self.follower.as_ref().zip(self.mirror.as_ref()).map_or(Ok(()), |(follower, mirror)| follower.follow_again(mirror.path()))
     }
 
     pub fn plan(&self) -> Result<JobPlan, Diagnostic> {

@@ -54,7 +54,7 @@ pub(super) fn announce(
 ) -> Result<(), Problems> {
     for (worker, work, transfer) in hosted {
         transfer.donate(&folders::base(work, ordered.directory, *worker, job.shape.workers));
-        transfer.announce(decision(outcome)?, volume);
+        transfer.resume(decision(outcome)?, volume);
     }
     Ok(())
 }
@@ -118,10 +118,9 @@ fn start(job: &Context<'_>, ordered: &Ordered<'_>, worker: usize, work: &Path) -
     }
 
     let place = ordered.open(job)?;
-    let (outcome, is_prepared_alone) = ordered.prepare(job, &place, ordered.own_checkpoint(job, &place)?)?;
+    let (outcome, follower) = ordered.prepare(job, &place, ordered.own_checkpoint(job, &place)?)?;
     let Place::Bucket { mirror, .. } = place else { return ordered.plan(job, &place, &outcome).map(|_| None) };
 
-    let transfer = Some(ordered.transfer.clone()).filter(|_| worker > 0 && !is_prepared_alone);
-    let refresh = move |mirror: &WorkingDirectory| transfer.iter().try_for_each(|transfer| transfer.follow_again(mirror.path()));
+    let refresh = move |mirror: &WorkingDirectory| follower.as_ref().map_or(Ok(()), |one| one.follow_again(mirror.path()));
     Ok(Some(PreparedBucket { mirror, refresh: Box::new(refresh) }))
 }

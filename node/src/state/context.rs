@@ -19,7 +19,7 @@ use crate::job::plan_check;
 use crate::job::planning::{self, Given};
 use crate::job_file::JobFile;
 use crate::start::Start;
-use crate::transfer::Transfer;
+use crate::transfer::{BucketFollower, Transfer};
 use crate::volume::owner;
 
 pub(crate) type Problems = Vec<Problem>;
@@ -55,8 +55,7 @@ pub(crate) struct Located {
     pub plan: JobPlan,
     pub checkpoints: Option<CheckpointOptions>,
     pub mirror: Option<WorkingDirectory>,
-    /// Set if each run must fetch the prepared start again. A bucket doesn't keep it, so worker 0 prepares another when it restarts.
-    pub repeat: Option<Arc<Transfer>>,
+    pub follower: Option<BucketFollower>,
     pub absent: Absent,
 }
 

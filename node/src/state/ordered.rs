@@ -21,7 +21,7 @@ use super::{Context, Located, Problems, one};
 use crate::host::Started;
 use crate::job::state_diff::Previous;
 use crate::job::{checkpoints, planning};
-use crate::transfer::{Decision, Hosts, Lead, Rewriter, Transfer};
+use crate::transfer::{BucketFollower, Decision, Hosts, Lead, Rewriter, Store, Transfer};
 use crate::volume::folders;
 
 /// Where state that is being rescaled spills to if the job has no state directory, relative to the working directory.
@@ -69,7 +69,7 @@ pub(crate) fn locate(
         absent::announce(job, ordered, &std::mem::take(&mut hosted), &own.as_outcome(order), &place.volume(&own.folder))?;
     }
 
-    let ((outcome, is_prepared_alone), buckets) =
+    let ((outcome, follower), buckets) =
         absent::start_with(job, ordered, &hosted, || ordered.prepare(job, &place, own))?;
     let (planner, plan) = ordered.plan(job, &place, &outcome)?;
     let checkpoints = checkpoint_options(&plan, place.volume(&outcome.folder), outcome.reopens_finished);
@@ -81,9 +81,8 @@ pub(crate) fn locate(
     let plan_version = plan.version().number();
     job.host.set_started(Started { from, plan_version, format: outcome.format, is_shared: mirror.is_some() });
 
-    let repeat = (mirror.is_some() && job.ordinal > 0 && !is_prepared_alone).then(|| transfer.clone());
     let absent = Absent::new(&outcome.idle_workers, buckets);
-    Ok(Located { planner, plan, checkpoints: Some(checkpoints), mirror, repeat, absent })
+    Ok(Located { planner, plan, checkpoints: Some(checkpoints), mirror, follower, absent })
 }
 
 impl Place {
@@ -139,12 +138,14 @@ impl Ordered<'_> {
         Ok(Some(found).filter(|found| found.is_same_job))
     }
 
-    /// Gives `place` what the worker needs to start. Also returns whether that has taken no other worker.
-    pub(super) fn prepare(&self, job: &Context<'_>, place: &Place, own: Option<Found>) -> Result<(Outcome, bool), Problems> {
+    /// Gives `place` what the worker needs to start. Also returns what must repeat that before each run.
+    pub(super) fn prepare(&self, job: &Context<'_>, place: &Place, own: Option<Found>) -> Result<(Outcome, Option<BucketFollower>), Problems> {
         let progress = |step: &str| self.transfer.set_waiting(Some(format!("its state: {step}")));
         let is_cancelled = || job.host.is_asked_to_stop();
         let starting = || starting(job, self, place, &progress, &is_cancelled);
-        let is_prepared_alone = own.is_some() || job.shape.workers == 1;
+        let follows_again = matches!(place, Place::Bucket { .. }) && job.ordinal > 0 && own.is_none();
+        let scratch = scratch(job, self.first, &self.transfer.absent_workers());
+        let rewriter = Rewriter { planner: job.planner(), sql: job.file.sql.clone(), scratch };
 
         let outcome = match own {
             Some(own) if job.shape.workers == 1 && !self.has_ended => {
@@ -152,12 +153,10 @@ impl Ordered<'_> {
             }
             Some(own) if own.stored.shape() == job.shape || self.has_ended => {
                 let outcome = own.as_outcome(self.order);
-                if job.ordinal == 0 {
-                    self.transfer.announce(decision(&outcome)?, &place.volume(&outcome.folder));
-                }
+                self.transfer.resume(decision(&outcome)?, &place.volume(&outcome.folder));
                 outcome
             }
-            _ => agree(job, self, place, &|lead| starting().decide(lead))?,
+            _ => agree(job, self, place, &rewriter, &|lead| starting().decide(lead))?,
         };
 
         self.transfer.set_waiting(None);
@@ -166,7 +165,7 @@ impl Ordered<'_> {
             tracing::warn!(%error, "cannot remove {}", staging.display());
         }
 
-        Ok((outcome, is_prepared_alone))
+        Ok((outcome, follows_again.then(|| BucketFollower { transfer: self.transfer.clone(), rewriter })))
     }
 
     /// Plans the job as the start has, and makes its folder the job's.
@@ -201,7 +200,7 @@ fn without_checkpoints(job: &Context<'_>, order: &StartOrder) -> Result<Located,
     // There is nothing to wait for.
     from.is_committed = true;
     job.host.set_started(Started { from, plan_version: plan.version().number(), format: None, is_shared: false });
-    Ok(Located { planner, plan, checkpoints: None, mirror: None, repeat: None, absent: Absent::default() })
+    Ok(Located { planner, plan, checkpoints: None, mirror: None, follower: None, absent: Absent::default() })
 }
 
 fn starting<'a>(
@@ -265,35 +264,32 @@ fn scratch(job: &Context<'_>, first: &JobPlan, absent: &Hosts) -> Scratch {
 /// Has worker 0 `decide` on the start, and installs this worker's part.
 fn agree(
     job: &Context<'_>,
-    Ordered { order, transfer, first, .. }: &Ordered<'_>,
+    Ordered { order, transfer, .. }: &Ordered<'_>,
     place: &Place,
+    rewriter: &Rewriter,
     decide: &dyn Fn(&Lead<'_>) -> Result<Outcome, Diagnostics>,
 ) -> Result<Outcome, Problems> {
     let decide = |lead: &Lead<'_>| decision(&decide(lead).map_err(|errors| job.problems(errors))?);
-    transfer.set_rewriter(Rewriter {
-        planner: job.planner(),
-        sql: job.file.sql.clone(),
-        scratch: scratch(job, first, &transfer.absent_workers()),
-    });
-
-    let agreed = match place {
-        Place::Bucket { mirror, .. } => transfer.agree_in_bucket(mirror.path(), decide)?,
-        Place::Folders(base) => {
-            let start = job.start;
-            let shape = job.shape;
-            let uid = start.uid.as_deref().unwrap_or_default();
-            // Not the manifest's text: a pod that has followed a rescale has that of another size.
-            let epoch = start.epoch.to_string();
-            let settings = format!("{:?}", job.file.config);
-            let id = hash_of(&[uid, &epoch, &order.id, &job.file.sql, &settings, &shape.to_string()]);
-            transfer.agree(base, &id, decide)?
-        }
+    let start_id = start_id(job, order);
+    let store = match place {
+        Place::Folders(base) => Store::Volumes { base, start_id: &start_id },
+        Place::Bucket { mirror, .. } => Store::Bucket { root: mirror.path() },
     };
 
+    let agreed = transfer.agree(store, rewriter, &decide)?;
     serde_json::from_value(agreed.note).map_err(|error| {
         one(Diagnostic::new(Code::PeerMismatch, format!("cannot read how worker 0 has prepared the start: {error}"))
             .hint("start all workers with the same image"))
     })
+}
+
+/// The same on all workers of a deploy epoch.
+fn start_id(job: &Context<'_>, order: &StartOrder) -> String {
+    let uid = job.start.uid.as_deref().unwrap_or_default();
+    // Not the manifest's text: a pod that has followed a rescale has that of another size.
+    let epoch = job.start.epoch.to_string();
+    let settings = format!("{:?}", job.file.config);
+    hash_of(&[uid, &epoch, &order.id, &job.file.sql, &settings, &job.shape.to_string()])
 }
 
 pub(super) fn decision(outcome: &Outcome) -> Result<Decision, Problems> {

@@ -54,5 +54,5 @@ pub(crate) fn locate(job: &Context<'_>, directory: Option<&Path>) -> Result<Loca
         size.warn_of_unused_checkpoints(&[of_worker, named], plan.definition());
     }
 
-    Ok(Located { planner, plan, checkpoints, mirror: None, repeat: None, absent: Absent::default() })
+    Ok(Located { planner, plan, checkpoints, mirror: None, follower: None, absent: Absent::default() })
 }

@@ -1,7 +1,6 @@
 //! Each worker fetches the vnodes that a rescale gives it, straight from the pods that have them.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tiderace_engine::error::Result;
@@ -55,6 +54,6 @@ impl Transfer {
     pub(super) fn export(&self, folder: &str, request: &ChunkRequest) -> Result<Vec<u8>, Fault> {
         let chunk = request.answer(&self.offered(folder)?);
         // A download may be older than that of worker 0. This worker then fails its own start, and downloads again.
-        chunk.map_err(|error| if self.is_download.load(Ordering::Relaxed) { Fault::Wait(error.message) } else { error.into() })
+        chunk.map_err(|error| if self.offers_download() { Fault::Wait(error.message) } else { error.into() })
     }
 }

@@ -6,7 +6,7 @@
 //! a rewrite    after the decision, each worker converts its own state, and fetches what the others have made for it
 //! a snapshot   every worker pins its part ─▶ worker 0 uploads the parts, or passes them on to `snapshot-copy`
 //! ```
-//! Files are only ever pulled, in chunks, over the admin port. `docs/design/restore.md` says why each step survives a crash.
+//! [`phase`] has the steps of a start. Files are only ever pulled, in chunks, over the admin port. `docs/design/restore.md` says why each step survives a crash.
 
 mod absent;
 mod client;
@@ -17,6 +17,7 @@ mod gather;
 mod hosted_pins;
 mod imports;
 mod peers;
+mod phase;
 mod pins;
 mod prefetch;
 mod rewrite;
@@ -30,7 +31,6 @@ mod wait;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tiderace_engine::sync::lock;
@@ -41,16 +41,18 @@ pub(crate) use self::client::{Client, Server};
 pub use self::files::{failed, if_found};
 pub(crate) use self::gather::Lead;
 pub(crate) use self::peers::Hosts;
+pub(crate) use self::phase::BucketFollower;
 pub(crate) use self::rewrite::Rewriter;
 pub(crate) use self::routes::{for_workers, routes};
-pub(crate) use self::start::Decision;
+pub(crate) use self::start::{Decision, Store};
 pub(crate) use self::wait::Fault;
 
 use self::peers::Peers;
+use self::phase::Phase;
 use self::pins::Pins;
 use self::prefetch::Prefetch;
 use self::snapshots::Snapshots;
-use self::start::Announcement;
+use self::start::Role;
 use crate::config::Config;
 use crate::host::Host;
 
@@ -71,6 +73,14 @@ pub(crate) enum Checkpoints {
     },
 }
 
+/// The directory whose checkpoint folders a worker offers to the others.
+#[derive(Debug)]
+struct Offer {
+    base: PathBuf,
+    /// It was downloaded from a bucket.
+    is_download: bool,
+}
+
 /// One worker's part in transfers.
 #[derive(Debug)]
 pub(crate) struct Transfer {
@@ -85,12 +95,10 @@ pub(crate) struct Transfer {
     /// Held while worker 0 takes pins back from its host.
     taking_pins: Mutex<()>,
     snapshots: Snapshots,
-    /// The directory whose folders are offered to the other workers.
-    base: Mutex<Option<PathBuf>>,
-    /// That directory was downloaded from a bucket.
-    is_download: AtomicBool,
+    /// How far the start has come.
+    phase: Mutex<Phase>,
+    offer: Mutex<Option<Offer>>,
     checkpoints: Mutex<Option<Checkpoints>>,
-    announcement: Mutex<Option<Announcement>>,
     /// With the directory of this worker's checkpoint folders.
     copies: OnceLock<(Arc<Copies>, PathBuf)>,
     /// The workers that the start doesn't wait for.
@@ -101,11 +109,6 @@ pub(crate) struct Transfer {
     hosted_by: Option<usize>,
     /// What each worker in the pod waits for.
     waits: Arc<Mutex<BTreeMap<usize, String>>>,
-    /// In a bucket: the preparation of worker 0 that this worker has installed.
-    installed: Mutex<Option<String>>,
-    /// The volume has this start's `.start`.
-    is_installed: AtomicBool,
-    rewriter: OnceLock<Rewriter>,
     prefetch: Prefetch,
 }
 
@@ -128,18 +131,14 @@ impl Transfer {
             pins: Pins::new(work.join(PINS_FOLDER)),
             taking_pins: Mutex::default(),
             snapshots: Snapshots::default(),
-            base: Mutex::default(),
-            is_download: AtomicBool::new(false),
+            phase: Mutex::default(),
+            offer: Mutex::default(),
             checkpoints: Mutex::default(),
-            announcement: Mutex::default(),
             copies: OnceLock::new(),
             absent: OnceLock::new(),
             hosted: Mutex::default(),
             hosted_by: None,
             waits: Arc::default(),
-            installed: Mutex::default(),
-            is_installed: AtomicBool::new(false),
-            rewriter: OnceLock::new(),
             prefetch: Prefetch::default(),
         }
     }
@@ -147,20 +146,17 @@ impl Transfer {
     /// The number of workers, with the donors. With a bucket, worker 0 stands in for the first absent donor and all after it.
     pub fn pods(&self) -> usize {
         let absent_donor = self.absent().into_keys().find(|worker| *worker >= self.workers);
-        absent_donor.filter(|_| self.is_download.load(Ordering::Relaxed)).unwrap_or(self.peers.count())
+        absent_donor.filter(|_| self.offers_download()).unwrap_or(self.peers.count())
     }
 
     /// Lets the other workers read the checkpoint folders in `base`. The caller holds the lock of the working directory.
     pub fn donate(&self, base: &Path) {
-        *lock(&self.base) = Some(base.to_owned());
+        *lock(&self.offer) = Some(Offer { base: base.to_owned(), is_download: false });
     }
 
     /// Lets the other workers read this one's `volume` in its download of a bucket.
     pub fn donate_download(&self, volume: &Path) {
-        self.is_download.store(true, Ordering::Relaxed);
-        if let Some(base) = volume.parent() {
-            self.donate(base);
-        }
+        *lock(&self.offer) = volume.parent().map(|base| Offer { base: base.to_owned(), is_download: true });
     }
 
     /// Follows workers that have moved; `hosts` is by ordinal.
@@ -173,13 +169,17 @@ impl Transfer {
         *lock(&self.checkpoints) = Some(checkpoints);
         self.remove_prefetched();
         // An earlier process may have ended before it could remove them.
-        if lock(&self.announcement).is_none() {
+        if !self.phase().agreed().is_some_and(|agreed| matches!(agreed.role, Role::Leader { .. })) {
             start::tidy(&self.scratch);
         }
     }
 
     fn base(&self) -> Result<PathBuf, Fault> {
-        lock(&self.base).clone().ok_or_else(|| self.is_starting())
+        lock(&self.offer).as_ref().map(|offer| offer.base.clone()).ok_or_else(|| self.is_starting())
+    }
+
+    fn offers_download(&self) -> bool {
+        lock(&self.offer).as_ref().is_some_and(|offer| offer.is_download)
     }
 
     /// An offered checkpoint folder.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Planner, RestoreOptions};
@@ -29,17 +28,10 @@ pub(crate) struct Rewriter {
 }
 
 impl Transfer {
-    /// Call it before the workers agree on a start.
-    pub fn set_rewriter(&self, rewriter: Rewriter) {
-        self.rewriter.get_or_init(|| rewriter);
-    }
-
     /// Completes the start in `volume`, from the `savepoint` or from the checkpoints that every pod offers in `folder`.
-    pub(super) fn rewrite(&self, volume: &Path, folder: &str, savepoint: Option<&SavepointSource>) -> Result<()> {
-        let (Some(pending), Some(Rewriter { planner, sql, scratch })) = (PendingRewrite::find(volume)?, self.rewriter.get())
-        else {
-            return Ok(());
-        };
+    pub(super) fn rewrite(&self, rewriter: &Rewriter, volume: &Path, folder: &str, savepoint: Option<&SavepointSource>) -> Result<()> {
+        let Some(pending) = PendingRewrite::find(volume)? else { return Ok(()) };
+        let Rewriter { planner, sql, scratch } = rewriter;
 
         let planned = planner.plan_restore(sql, planner.plan(sql), Some(pending.stored()), &RestoreOptions::default());
         let (plan, migration) = planned.map_err(first_error)?.into_parts();
@@ -115,8 +107,7 @@ impl Transfer {
             return Err(Diagnostic::new(Code::RunInterrupted, "the start has a checkpoint already").hint(hint).into());
         }
 
-        // Until then, `.start` may be that of an earlier change.
-        if !self.is_installed.load(Ordering::Acquire) || !step.output(volume, worker).exists() {
+        if self.phase().agreed().is_none() || !step.output(volume, worker).exists() {
             return Err(Fault::Wait("it rewrites its state".to_owned()));
         }
 

@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -18,10 +17,11 @@ use tiderace_storage::{create_directory, sync_directory};
 
 use super::files::{self, Listing, START_FOLDER, failed};
 use super::gather::{GATHERED_FOLDER, Lead, SAVEPOINT_FOLDER, volume_lost};
+use super::phase::Decide;
 use super::rewrite::RECEIVED_FOLDER;
 use super::savepoints::SavepointSource;
-use super::wait::{Fault, Watcher};
-use super::{Transfer, lock, routes};
+use super::wait::Watcher;
+use super::{Transfer, routes};
 use crate::host::now_ms;
 use crate::job::plan_check::problem;
 
@@ -32,8 +32,6 @@ const DELIVERIES_FOLDER: &str = "deliveries";
 const INCOMING_FOLDER: &str = ".incoming";
 /// Without it the rest of `.start` is ignored.
 const START_FILE: &str = ".start/start.json";
-/// The last part of a [`worker_volume`], under which a pod offers its download of a bucket.
-const BUCKET_FOLDER: &str = "checkpoints";
 const JOB_FILE: &str = "job.json";
 /// How often worker 0 checks whether the start's files are still needed.
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +45,7 @@ pub(crate) struct Decision {
     #[serde(default)]
     pub moving_vnodes: Option<u32>,
     /// The savepoint that the workers read their tables from.
-    savepoint: Option<SavepointSource>,
+    pub(super) savepoint: Option<SavepointSource>,
     /// Passed on unread.
     pub note: serde_json::Value,
 }
@@ -79,17 +77,33 @@ pub(super) struct Delivery {
     pub files: Listing,
 }
 
-/// What worker 0 tells those who ask.
-#[derive(Clone, Debug)]
-pub(super) enum Announcement {
-    /// Also has worker 0's folder, and the run and version of its newest manifest before the start.
-    Prepared(Agreement, PathBuf, Option<(u64, u64)>),
-    /// The start has committed a checkpoint already, which is in this folder.
-    Committed(Decision, PathBuf),
-    Refused(Problem),
+/// Where the workers have their checkpoints.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Store<'a> {
+    /// In a folder of `base` on each volume. Worker 0 decides once for each `start_id`.
+    Volumes { base: &'a Path, start_id: &'a str },
+    /// Every download removes `.start` from the working directory `root`, so nothing is stored, and each process agrees anew.
+    Bucket { root: &'a Path },
 }
 
-/// The same, on the wire.
+/// A decision that this worker has the files for.
+#[derive(Debug)]
+pub(super) struct Agreed {
+    pub decision: Decision,
+    /// The folder that the job runs in.
+    pub volume: PathBuf,
+    pub role: Role,
+}
+
+#[derive(Debug)]
+pub(super) enum Role {
+    /// `before` has the run and version of its newest manifest before the start.
+    Leader { agreement: Agreement, before: Option<(u64, u64)> },
+    /// `installed` is the ID of the last preparation that this process has installed.
+    Follower { installed: Option<String> },
+}
+
+/// What worker 0 tells those who ask.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum DecisionReply {
     /// With the start's first checkpoint, if worker 0 has stored it.
@@ -97,99 +111,40 @@ pub(super) enum DecisionReply {
     Committed(Decision, Option<Checkpoint>),
 }
 
-type Problems = Vec<Problem>;
+impl<'a> Store<'a> {
+    fn start_id(self) -> Option<&'a str> {
+        match self {
+            Self::Volumes { start_id, .. } => Some(start_id),
+            Self::Bucket { .. } => None,
+        }
+    }
 
-fn one(error: Diagnostic) -> Problems {
-    vec![problem(&error, None)]
+    /// The folder in which a worker runs the job.
+    fn volume(self, worker: usize, decision: &Decision) -> Result<PathBuf> {
+        match self {
+            Self::Volumes { base, .. } => files::below(base, &decision.folder),
+            Self::Bucket { root } => {
+                let volume = worker_volume(root, worker);
+                Ok(if worker > 0 || volume.join(START_FOLDER).exists() { volume } else { root.to_owned() })
+            }
+        }
+    }
 }
 
 impl Transfer {
-    /// Starts a job whose checkpoints are in a folder of `base` on each volume. All workers call it; `decide` runs on worker 0,
-    /// once for each `start_id`. When it returns, this volume has its part of what `decide` has prepared.
-    pub fn agree(
-        &self,
-        base: &Path,
-        start_id: &str,
-        decide: impl FnOnce(&Lead<'_>) -> Result<Decision, Problems>,
-    ) -> Result<Decision, Problems> {
-        self.donate(base);
-        let decision = self.decision(base, start_id, decide)?;
-        files::below(base, &decision.folder).and_then(|volume| self.import(decision, &volume)).map_err(one)
+    /// The decision of this very start, if an earlier process has stored it.
+    pub(super) fn stored_decision(&self, store: Store<'_>) -> Result<Option<Agreed>> {
+        let Some(start_id) = store.start_id() else { return Ok(None) };
+        let Some(agreement) = self.last_agreement()?.filter(|last| last.start_id == start_id) else { return Ok(None) };
+        let volume = store.volume(self.ordinal, &agreement.decision)?;
+        Ok(Some(match self.ordinal {
+            0 => self.as_leader(agreement, volume),
+            _ => Agreed { decision: agreement.decision, volume, role: Role::Follower { installed: None } },
+        }))
     }
 
-    fn decision(
-        &self,
-        base: &Path,
-        start_id: &str,
-        decide: impl FnOnce(&Lead<'_>) -> Result<Decision, Problems>,
-    ) -> Result<Decision, Problems> {
-        let earlier = files::read_json::<Agreement>(&self.scratch.join(DECISION_FILE)).map_err(one)?;
-        let agreement = match earlier {
-            Some(agreement) if agreement.start_id == start_id => agreement,
-            _ if self.ordinal > 0 => {
-                let volume_of = |decision: &Decision| files::below(base, &decision.folder);
-                return self.watched(|watcher| self.follow(Some(start_id), &volume_of, watcher)).map_err(one);
-            }
-            earlier => {
-                let started = earlier.map(|earlier| (earlier.decision.folder, earlier.deliveries.len()));
-                let agreement = self.lead(Lead::of_volumes(self, base, started), start_id, decide)?;
-                let volume = files::below(base, &agreement.decision.folder).map_err(one)?;
-                self.store(&agreement, &volume).map_err(one)?;
-                agreement
-            }
-        };
-
-        let decision = agreement.decision.clone();
-        if self.ordinal == 0 {
-            self.publish(agreement, files::below(base, &decision.folder).map_err(one)?);
-        }
-
-        Ok(decision)
-    }
-
-    /// Like [`Self::agree`], for checkpoints in a bucket. Every download removes `.start` from the working directory `root`, so
-    /// nothing is stored, and each process agrees anew.
-    pub fn agree_in_bucket(
-        &self,
-        root: &Path,
-        decide: impl FnOnce(&Lead<'_>) -> Result<Decision, Problems>,
-    ) -> Result<Decision, Problems> {
-        let volume = worker_volume(root, self.ordinal);
-        if self.ordinal > 0 {
-            return self.follow_in_bucket(root).map_err(one);
-        }
-
-        let agreement = self.lead(Lead::of_bucket(self, root), &now_ms().to_string(), decide)?;
-        let decision = agreement.decision.clone();
-        let volume = if volume.join(START_FOLDER).exists() { volume } else { root.to_owned() };
-        self.publish(agreement, volume.clone());
-        self.import(decision, &volume).map_err(one)
-    }
-
-    /// The part of the other workers in [`Self::agree_in_bucket`].
-    fn follow_in_bucket(&self, root: &Path) -> Result<Decision> {
-        let volume = worker_volume(root, self.ordinal);
-        let decision = self.watched(|watcher| self.follow(None, &|_| Ok(volume.clone()), watcher))?;
-        self.import(decision, &volume)
-    }
-
-    /// Repeats that before a run, as worker 0 prepares another start when it restarts.
-    pub fn follow_again(&self, root: &Path) -> Result<()> {
-        if self.is_committed() { Ok(()) } else { self.follow_in_bucket(root).map(drop) }
-    }
-
-    fn import(&self, decision: Decision, volume: &Path) -> Result<Decision> {
-        self.host.set_moving_vnodes(decision.moving_vnodes);
-        let folder = if decision.folder.is_empty() { BUCKET_FOLDER } else { &decision.folder };
-        self.is_installed.store(true, Ordering::Release);
-        self.fetch_imports(volume, folder)?;
-        self.rewrite(volume, folder, decision.savepoint.as_ref()).map(|()| decision)
-    }
-
-    /// Called by worker 0 if `volume` shows that the start is committed. Another volume may lack that manifest.
-    pub fn announce(&self, decision: Decision, volume: &Path) {
-        *lock(&self.announcement) = Some(Announcement::Committed(decision, volume.to_owned()));
-        tidy(&self.scratch);
+    fn last_agreement(&self) -> Result<Option<Agreement>> {
+        files::read_json(&self.scratch.join(DECISION_FILE))
     }
 
     /// Has `work` report to the job's status, and end when the worker is asked to stop.
@@ -200,29 +155,41 @@ impl Transfer {
         done
     }
 
-    fn lead(
-        &self,
-        lead: Lead<'_>,
-        start_id: &str,
-        decide: impl FnOnce(&Lead<'_>) -> Result<Decision, Problems>,
-    ) -> Result<Agreement, Problems> {
-        *lock(&self.announcement) = None;
+    /// Has `decide` prepare the start, and collects each worker's files.
+    pub(super) fn lead(&self, store: Store<'_>, decide: Decide<'_>) -> Result<Agreement, Vec<Problem>> {
         tidy(&self.scratch);
+        self.prepare(store, decide).inspect_err(|_| tidy(&self.scratch))
+    }
 
-        let taken = self.hosted_by.map_or_else(|| self.watched(|watcher| self.take_back_pins(watcher)), |_| Ok(()));
-        let agreement = taken.map_err(one).and_then(|()| decide(&lead)).and_then(|decision| {
-            let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
-            let deliveries = lead.into_deliveries(&decision.folder, &|worker| self.deliveries_for(worker)).map_err(one)?;
-            let pins = Some(self.pins.names().map_err(one)?).filter(|_| self.absent().is_empty());
-            Ok(Agreement { start_id: start_id.to_owned(), decision, deliveries, pins })
-        });
+    fn prepare(&self, store: Store<'_>, decide: Decide<'_>) -> Result<Agreement, Vec<Problem>> {
+        let one = |error: Diagnostic| vec![problem(&error, None)];
+        let lead = match store {
+            Store::Volumes { base, .. } => {
+                let last = self.last_agreement().map_err(one)?;
+                Lead::of_volumes(self, base, last.map(|last| (last.decision.folder, last.deliveries.len())))
+            }
+            Store::Bucket { root } => Lead::of_bucket(self, root),
+        };
+        let start_id = store.start_id().map_or_else(|| now_ms().to_string(), str::to_owned);
 
-        if let Err(problems) = &agreement {
-            *lock(&self.announcement) = problems.first().cloned().map(Announcement::Refused);
-            tidy(&self.scratch);
+        if self.hosted_by.is_none() {
+            self.watched(|watcher| self.take_back_pins(watcher)).map_err(one)?;
         }
 
-        agreement
+        let decision = decide(&lead)?;
+        let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
+        let deliveries = lead.into_deliveries(&decision.folder, &|worker| self.deliveries_for(worker)).map_err(one)?;
+        let pins = Some(self.pins.names().map_err(one)?).filter(|_| self.absent().is_empty());
+        Ok(Agreement { start_id, decision, deliveries, pins })
+    }
+
+    /// Ends worker 0's preparation. No other worker may learn of it before.
+    pub(super) fn conclude(&self, agreement: Agreement, store: Store<'_>) -> Result<Agreed> {
+        let volume = store.volume(self.ordinal, &agreement.decision)?;
+        if matches!(store, Store::Volumes { .. }) {
+            self.store(&agreement, &volume)?;
+        }
+        Ok(self.as_leader(agreement, volume))
     }
 
     /// Makes worker 0's preparation durable, and then its decision.
@@ -232,12 +199,14 @@ impl Transfer {
         files::write_json(&self.scratch, DECISION_FILE, agreement)
     }
 
-    /// Answers the other workers from now on. Their files are removed when the job removes `.start` from `volume`, as it does
-    /// with its first complete checkpoint.
-    fn publish(&self, agreement: Agreement, volume: PathBuf) {
+    fn as_leader(&self, agreement: Agreement, volume: PathBuf) -> Agreed {
         let before = newest_on_volume(&volume).ok().flatten().map(|newest| (newest.run, newest.version));
-        *lock(&self.announcement) = Some(Announcement::Prepared(agreement, volume.clone(), before));
+        self.tidy_after_commit(volume.clone());
+        Agreed { decision: agreement.decision.clone(), volume, role: Role::Leader { agreement, before } }
+    }
 
+    /// Removes the other workers' files when the job removes `.start` from `volume`, as it does with its first complete checkpoint.
+    fn tidy_after_commit(&self, volume: PathBuf) {
         let scratch = self.scratch.clone();
         let pins = self.pins.clone();
         let host = self.host.clone();
@@ -262,37 +231,13 @@ impl Transfer {
         self.scratch.join(DELIVERIES_FOLDER).join(worker.to_string())
     }
 
-    /// Worker 0's answer to the others.
-    pub(super) fn decision_reply(&self) -> Result<DecisionReply, Fault> {
-        let announcement = lock(&self.announcement).clone();
-        match announcement.ok_or_else(|| Fault::Wait(String::new()))? {
-            Announcement::Prepared(agreement, volume, before) => {
-                let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
-                Ok(DecisionReply::Prepared(
-                    agreement.into(),
-                    newest.filter(|newest| Some((newest.run, newest.version)) != before),
-                ))
-            }
-            Announcement::Committed(decision, volume) => {
-                // A running job may remove the manifest while it is read.
-                let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
-                Ok(DecisionReply::Committed(decision, newest))
-            }
-            Announcement::Refused(problem) => Err(Fault::Wait(format!("it has failed: {}: {}", problem.code, problem.message))),
-        }
-    }
-
-    /// `start_id` is `None` for checkpoints in a bucket.
-    fn follow(
-        &self,
-        start_id: Option<&str>,
-        volume_of: &dyn Fn(&Decision) -> Result<PathBuf>,
-        watcher: Watcher<'_>,
-    ) -> Result<Decision> {
+    /// Fetches the decision, and installs this worker's files unless they are those of the preparation `installed`.
+    pub(super) fn follow(&self, store: Store<'_>, installed: Option<String>, watcher: Watcher<'_>) -> Result<Agreed> {
+        let start_id = store.start_id();
         let mut client = self.start_client(0)?;
         let agreement = match watcher.retry("worker 0 to prepare the start", || client.get(routes::DECISION))? {
             DecisionReply::Prepared(agreement, first)
-                if first.is_none() || start_id.is_some() || lock(&self.installed).is_some() =>
+                if first.is_none() || start_id.is_some() || installed.is_some() =>
             {
                 *agreement
             }
@@ -303,7 +248,7 @@ impl Transfer {
                     DecisionReply::Committed(decision, newest) => (decision, newest),
                 };
 
-                let volume = volume_of(&decision)?;
+                let volume = store.volume(self.ordinal, &decision)?;
                 if let Some(part) = newest.as_ref().and_then(|newest| VolumePart::new(&volume, newest, self.ordinal)) {
                     match part.is_present()? {
                         true => part.adopt()?,
@@ -313,7 +258,7 @@ impl Transfer {
                     }
                 }
 
-                return Ok(decision);
+                return Ok(Agreed { decision, volume, role: Role::Follower { installed } });
             }
         };
 
@@ -325,13 +270,12 @@ impl Transfer {
             .hint("start all workers with the same TIDERACE_START"));
         }
 
-        let volume = volume_of(&agreement.decision)?;
-        if lock(&self.installed).as_ref() == Some(&agreement.start_id) && volume.join(START_FILE).exists() {
-            return Ok(agreement.decision);
+        let volume = store.volume(self.ordinal, &agreement.decision)?;
+        if installed.as_ref() == Some(&agreement.start_id) && volume.join(START_FILE).exists() {
+            return Ok(Agreed { decision: agreement.decision, volume, role: Role::Follower { installed } });
         }
 
         if let Some(delivery) = agreement.deliveries.get(self.ordinal) {
-            self.is_installed.store(false, Ordering::Release);
             if delivery.is_stale {
                 tracing::info!(folder = %volume.display(), "removing the checkpoints of an earlier worker with this ordinal");
                 empty(&volume)?;
@@ -355,8 +299,7 @@ impl Transfer {
         if start_id.is_some() {
             files::write_json(&self.scratch, DECISION_FILE, &agreement)?;
         }
-        *lock(&self.installed) = Some(agreement.start_id);
-        Ok(agreement.decision)
+        Ok(Agreed { decision: agreement.decision, volume, role: Role::Follower { installed: Some(agreement.start_id) } })
     }
 }
 
