@@ -26,6 +26,7 @@
 //! | `host` | a job inside its node: its status, and how to stop it |
 //! | `transfer` | the files that nodes exchange |
 //! | `peers`, `rescale` | a node's place among the others |
+//! | `local` | the nodes of `run --workers`, whose parent prepares their start |
 //! | `api` | the admin API, probes and metrics |
 //! | `state` | finds the job's checkpoints |
 //! | `setup` | prepares what all runs share |
@@ -44,6 +45,7 @@ mod host;
 pub mod http;
 pub mod job;
 pub mod job_file;
+pub mod local;
 mod machines;
 mod peers;
 mod process;

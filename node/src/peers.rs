@@ -1,6 +1,6 @@
 //! A pod's place among the workers of its job.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +67,11 @@ impl Membership {
         Ok(Self { ordinal, workers, pods, peers, link_timeout, failover_timeout, pin })
     }
 
+    /// For a worker of `run --workers`.
+    pub fn local(ordinal: usize, workers: usize, peers: Option<Peers>) -> Self {
+        Self { ordinal, workers, pods: workers, peers, link_timeout: None, failover_timeout: None, pin: false }
+    }
+
     pub fn workers(&self) -> usize {
         self.workers
     }
@@ -87,6 +92,24 @@ impl Membership {
         self.failover_timeout.unwrap_or(if has_copies { COPIES_FAILOVER_TIMEOUT } else { FAILOVER_TIMEOUT })
     }
 
+    /// Hands over the peer port. `is_remote` says that a bucket has all checkpoints.
+    pub fn group_config(
+        &mut self,
+        job: &str,
+        epoch: u64,
+        raft_directory: PathBuf,
+        has_copies: bool,
+        is_remote: bool,
+    ) -> tiderace_cluster::Config {
+        let mut config = tiderace_cluster::Config::new(job, epoch, group::build(), raft_directory);
+        config.peers = self.peers.take();
+        config.link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
+        config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
+        config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
+        config.replaces_damaged_log = !Defect::KeepsDamagedRaftLog.is_on();
+        config
+    }
+
     /// Starts this worker's Raft node. `hosts` are those of the `absent` workers.
     pub fn join(
         &mut self,
@@ -99,14 +122,8 @@ impl Membership {
     ) -> Result<Arc<Group>, Diagnostic> {
         let StoredState { checkpoint, is_remote, copies } = stored;
         let has_copies = copies.wanted() > 1;
-        let link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
-        let mut config = tiderace_cluster::Config::new(start.identity(), start.epoch, group::build(), work.join(RAFT_DIRECTORY));
+        let mut config = self.group_config(start.identity(), start.epoch, work.join(RAFT_DIRECTORY), has_copies, is_remote);
         config.checkpoint = checkpoint;
-        config.link_timeout = link_timeout;
-        config.peers = self.peers.take();
-        config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
-        config.replaces_damaged_log = !Defect::KeepsDamagedRaftLog.is_on();
-        config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
         config.absent = hosts;
 

@@ -70,11 +70,20 @@ pub(crate) struct Origin {
 #[derive(Debug)]
 pub(crate) enum Source<S, C> {
     /// Replaces the newest checkpoint, if there is one.
-    Savepoint { savepoint: S, replaced: Option<C> },
+    Savepoint {
+        savepoint: S,
+        replaced: Option<C>,
+    },
     /// It `is_outdated` if the job has run without this directory since.
-    Newest { checkpoint: C, is_outdated: bool },
+    Newest {
+        checkpoint: C,
+        is_outdated: bool,
+    },
     /// The job goes back, and leaves its newest checkpoint behind.
-    Earlier { checkpoint: C, left: C },
+    Earlier {
+        checkpoint: C,
+        left: C,
+    },
     Empty(EmptyStart<C>),
 }
 
@@ -163,7 +172,9 @@ impl<'a, S: 'a, C: Clone + 'a> Choice<'a, S, C> {
     fn without_checkpoint(&self) -> Result<EmptyStart<C>, Diagnostic> {
         if self.was_checkpointed || self.expects_state && self.moved != Move::FromElsewhere {
             return Err(Diagnostic::new(Code::StateLost, "the job has had a checkpoint, but its checkpoint directory has none")
-                .hint("reattach the job's volume, or restore a snapshot with spec.restoreFrom; `tiderace error TR-5003` has more"));
+                .hint(
+                    "reattach the job's volume, or restore a snapshot with spec.restoreFrom; `tiderace error TR-5003` has more",
+                ));
         }
 
         match (self.expects_state, self.policy) {

@@ -71,10 +71,7 @@ impl Restore {
         let (plan, migration) = planned.into_parts();
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
 
-        Ok((
-            Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), source },
-            plan,
-        ))
+        Ok((Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), source }, plan))
     }
 
     /// The local directory of the job's checkpoints.

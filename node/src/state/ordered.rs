@@ -69,8 +69,7 @@ pub(crate) fn locate(
         absent::announce(job, ordered, &std::mem::take(&mut hosted), &own.as_outcome(order), &place.volume(&own.folder))?;
     }
 
-    let ((outcome, follower), buckets) =
-        absent::start_with(job, ordered, &hosted, || ordered.prepare(job, &place, own))?;
+    let ((outcome, follower), buckets) = absent::start_with(job, ordered, &hosted, || ordered.prepare(job, &place, own))?;
     let (planner, plan) = ordered.plan(job, &place, &outcome)?;
     let checkpoints = checkpoint_options(&plan, place.volume(&outcome.folder), outcome.reopens_finished);
     let mirror = match place {
@@ -139,7 +138,12 @@ impl Ordered<'_> {
     }
 
     /// Gives `place` what the worker needs to start. Also returns what must repeat that before each run.
-    pub(super) fn prepare(&self, job: &Context<'_>, place: &Place, own: Option<Found>) -> Result<(Outcome, Option<BucketFollower>), Problems> {
+    pub(super) fn prepare(
+        &self,
+        job: &Context<'_>,
+        place: &Place,
+        own: Option<Found>,
+    ) -> Result<(Outcome, Option<BucketFollower>), Problems> {
         let progress = |step: &str| self.transfer.set_waiting(Some(format!("its state: {step}")));
         let is_cancelled = || job.host.is_asked_to_stop();
         let starting = || starting(job, self, place, &progress, &is_cancelled);

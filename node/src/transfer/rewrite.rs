@@ -29,7 +29,13 @@ pub(crate) struct Rewriter {
 
 impl Transfer {
     /// Completes the start in `volume`, from the `savepoint` or from the checkpoints that every pod offers in `folder`.
-    pub(super) fn rewrite(&self, rewriter: &Rewriter, volume: &Path, folder: &str, savepoint: Option<&SavepointSource>) -> Result<()> {
+    pub(super) fn rewrite(
+        &self,
+        rewriter: &Rewriter,
+        volume: &Path,
+        folder: &str,
+        savepoint: Option<&SavepointSource>,
+    ) -> Result<()> {
         let Some(pending) = PendingRewrite::find(volume)? else { return Ok(()) };
         let Rewriter { planner, sql, scratch } = rewriter;
 

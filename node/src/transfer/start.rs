@@ -236,9 +236,7 @@ impl Transfer {
         let start_id = store.start_id();
         let mut client = self.start_client(0)?;
         let agreement = match watcher.retry("worker 0 to prepare the start", || client.get(routes::DECISION))? {
-            DecisionReply::Prepared(agreement, first)
-                if first.is_none() || start_id.is_some() || installed.is_some() =>
-            {
+            DecisionReply::Prepared(agreement, first) if first.is_none() || start_id.is_some() || installed.is_some() => {
                 *agreement
             }
             // With a bucket, a worker that restarts has lost its `.start`, and the others may no longer have their parts of it.

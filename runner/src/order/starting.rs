@@ -325,12 +325,7 @@ impl Starting<'_> {
         }
     }
 
-    fn restore(
-        &self,
-        volumes: &dyn Volumes,
-        order: &RestoreOrder,
-        own: Option<Candidate<'_>>,
-    ) -> Result<Outcome, Diagnostics> {
+    fn restore(&self, volumes: &dyn Volumes, order: &RestoreOrder, own: Option<Candidate<'_>>) -> Result<Outcome, Diagnostics> {
         let uri = &match &order.newest_of {
             Some(job) => {
                 (self.progress)(&format!("searching {}", order.uri));
@@ -471,7 +466,6 @@ impl Starting<'_> {
             }
         }
     }
-
 }
 
 const RESTORE_HINT: &str = "to resume the job as it is, remove spec.restoreFrom; to replace its state and write the output since the \

@@ -15,6 +15,7 @@ use tiderace_node::job::machine;
 use tiderace_node::job::plan_check;
 use tiderace_node::job::planning::{self, Demand};
 use tiderace_node::job::slots::Slots;
+use tiderace_node::local;
 use tiderace_runner::{Restore, RunEnd, Runner, StopSignal, checkpoint_location, checkpoint_options};
 
 use self::listening::Listening;
@@ -241,12 +242,12 @@ fn plan_job(job: &Starting<'_>, arguments: &RunArgs, demand: &Demand) -> Result<
     };
 
     let working = WorkingDirectory::open(&location, 1, &|text| console.info(text))?;
-    workers::copies::recover(working.path(), arguments)?;
+    local::recover(working.path(), arguments.restore.restore_from.is_some())?;
 
     // Bare queries print their changes: rows that were collected before a crash would be missing in a table.
     let (restore, plan) = job.plan(&planner, working)?;
-    workers::check_one_process(&restore)?;
-    workers::copies::remove_unwanted(restore.directory(), 1)?;
+    local::check_one_process(&restore)?;
+    local::remove_unwanted(restore.directory(), 1)?;
 
     if fresh
         .is_ok_and(|fresh| fresh.edition() != plan.edition() && plan.keeps_state() && fresh.fingerprint() != plan.fingerprint())

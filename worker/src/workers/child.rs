@@ -1,8 +1,7 @@
-//! A worker process of `run --workers`. It does what a pod does, but reports to its parent instead of the operator.
+//! A worker process of `run --workers`. It runs a node, and reports to its parent instead of the operator.
 
 use std::fs::File;
 use std::io::{self, BufReader};
-use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -10,28 +9,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tiderace_cluster::{Config, Peers};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Edition, JobPlan, PlanVersion};
-use tiderace_engine::runtime::{Job, Outcome, StopReason, ViewFeed, find_checkpoint};
+use tiderace_engine::runtime::{Job, Outcome, StopReason, ViewFeed};
 use tiderace_node::job::connector_status::{self, Waits};
 use tiderace_node::job::ingest;
 use tiderace_node::job::planning::{self, Given};
 use tiderace_node::job::slots::Slots;
 use tiderace_node::job::{plan_check, secret_files};
 use tiderace_node::job_file::JobFile;
+use tiderace_node::local::{LocalNode, Program, WorkerDirectory};
 use tiderace_node::serving::{self, Sampler, Server};
-use tiderace_runner::copies::Copies;
-use tiderace_runner::group::{
-    self, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Failover, Group, Member, OutputFolders,
-};
-use tiderace_runner::{Run, RunEnd, Runner, Stop, StopSignal, checkpoint_options, job_options};
+use tiderace_runner::group::Group;
+use tiderace_runner::{Run, RunEnd, Stop, StopSignal, job_options};
 use tiderace_storage::create_directory;
 
-use super::directory::WorkerDirectory;
 use super::messages::{self, Assignment, Counts, End, Order, Report};
-use super::{copies, results};
+use super::results;
 use crate::exit::Exit;
 use crate::job::connectors;
 use crate::output::events::Events;
@@ -49,8 +44,6 @@ const WAIT_NOTICE: Duration = Duration::from_secs(10);
 const PAUSE_NOTICE: Duration = Duration::from_secs(1);
 const WITNESS_FILE: &str = ".alive";
 const STOP_ORDER: &str = "stop";
-/// Jobs on one machine are told apart by their certificates.
-const JOB_UID: &str = "local";
 
 struct Child {
     socket: UnixStream,
@@ -156,7 +149,7 @@ impl Child {
 
     fn run(self: &Arc<Self>) -> Result<()> {
         let job = &self.assignment;
-        let own = WorkerDirectory::of(&job.directory, job.ordinal);
+        let own = WorkerDirectory::of(&job.node.directory, job.node.ordinal);
         let file = JobFile::of_sql(&job.name, &job.sql, job.max_parallelism);
         let secrets = job.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default().of_job(&job.sql);
         let given =
@@ -164,7 +157,7 @@ impl Child {
         let events = Events::collect(given.secrets.clone());
         self.listen()?;
 
-        let all_cores = job.addresses.len() * job.cores;
+        let all_cores = job.node.addresses.len() * job.cores;
         let planner = planning::planner(&file, &given, all_cores)
             .collect_results(job.collects_results)
             .edition(if job.is_first_edition { Edition::First } else { Edition::default() })
@@ -173,27 +166,22 @@ impl Child {
 
         let new_plan = |ordinal| {
             let mut plan = planner.plan(&file.sql).map_err(planning::first_error)?;
-            results::redirect(&mut plan, &WorkerDirectory::of(&job.directory, ordinal));
+            results::redirect(&mut plan, &WorkerDirectory::of(&job.node.directory, ordinal));
             Ok::<_, Diagnostic>(plan)
         };
 
-        let plan = new_plan(job.ordinal)?;
-        let mut checkpoints = checkpoint_options(&plan, own.checkpoints(), job.exports_views || job.reopens_finished);
-        checkpoints.definition.clone_from(&job.definition);
-
-        // With copies, the folder may be outdated or empty until this worker has its lease.
-        let found = (job.copies == 1).then(|| find_checkpoint(&checkpoints, all_cores, job.max_parallelism)).transpose()?;
-        let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
+        let plan = new_plan(job.node.ordinal)?;
         tiderace_node::job::machine::fit_pages_to(&plan.graph);
-
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
         options.memory_bytes = job.memory_bytes;
         options.pin = job.pin;
         options.state_directory = job.state_directory.clone();
-        options.checkpoints = Some(checkpoints);
+
+        self.open_witness(&own);
+        let node = LocalNode::join(&job.node, &plan, options)?;
+        let group = node.group.clone();
 
         let plan_hash = &plan_check::plan_hash(&plan, &file);
-        let expects_checkpoint = job.expects_checkpoint;
         let reporter_of = |ordinal, events| {
             let child = self.clone();
             let group = group.clone();
@@ -202,23 +190,13 @@ impl Child {
         };
 
         let events_of = &|ordinal| {
-            self.report(&Report::Note(format!("worker {} takes over from worker {ordinal}", job.ordinal)));
+            self.report(&Report::Note(format!("worker {} takes over from worker {ordinal}", job.node.ordinal)));
             Box::new(reporter_of(ordinal, None)) as Box<dyn tiderace_runner::Events>
         };
-        let work = own.path();
-        let output = &OutputFolders::default();
-        let failover = group.has_failover().then_some(Failover {
-            mirror: None,
-            work,
-            output,
-            progress: &|_| {},
-            events_of,
-            serving_bytes: 0,
-        });
 
-        let member = Member { group: &group, plan: &new_plan, plan_hash, expects_checkpoint, job_uid: None, failover };
-        let mut reporter = reporter_of(job.ordinal, Some(events));
-        let (end, run) = Runner::new(options, &self.stop).run_as(&member, plan, &mut reporter)?;
+        let program = Program { plan: &new_plan, plan_hash, events_of, stop: &self.stop };
+        let mut reporter = reporter_of(job.node.ordinal, Some(events));
+        let (end, run) = node.run(&program, plan, &mut reporter)?;
         let end = match (end, &run) {
             (RunEnd::Finished, _) => End::Finished,
             (RunEnd::Ordered(_), _) => End::Stopped,
@@ -236,7 +214,9 @@ impl Child {
                     self.is_ordered_to_stop().then(|| std::mem::take(&mut reporter.run.silences).at_end()).into_iter().flatten(),
                 );
                 notes.extend(
-                    connector_status::at_end(&run.job.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)),
+                    connector_status::at_end(&run.job.connectors())
+                        .iter()
+                        .map(|text| format!("worker {}: {text}", job.node.ordinal)),
                 );
                 notes.extend(Slots::of(&run.plan.graph).taken().iter().map(|(_, slot)| foreground::slot_note(slot, &given)));
                 has_views = job.exports_views && end >= End::Stopped && results::export_views(&run.plan, &own)?;
@@ -261,44 +241,23 @@ impl Child {
 
     fn listen(&self) -> Result<()> {
         let job = &self.assignment;
-        let Some(mut listen) = job.listen.clone().filter(|_| job.ordinal == 0) else { return Ok(()) };
-        let server = listen.open(&job.name, job.addresses.len())?;
+        let Some(mut listen) = job.listen.clone().filter(|_| job.node.ordinal == 0) else { return Ok(()) };
+        let server = listen.open(&job.name, job.node.addresses.len())?;
         self.server.get_or_init(|| server);
         self.report(&Report::Listening(listen.ports));
         Ok(())
     }
 
-    fn join(&self, own: &WorkerDirectory, checkpoint: u64) -> Result<Group> {
-        let job = &self.assignment;
-        let mut config = Config::new(JOB_UID, job.epoch, group::build(), own.raft());
-        config.checkpoint = checkpoint;
-
-        if job.addresses.len() > 1 {
-            let address = &job.addresses[job.ordinal];
-            let listener = TcpListener::bind(address).map_err(|error| {
-                Diagnostic::new(Code::PortUnavailable, format!("worker {} cannot listen on {address}: {error}", job.ordinal))
-                    .hint("another process has taken the port; resume the job, which chooses new ones")
-            })?;
-            let tls = job.tls.configs().map_err(|error| group::diagnostic(&error))?;
-            config.peers = Some(Peers::new(job.ordinal, job.addresses.clone(), listener, Arc::new(tls)));
+    fn open_witness(&self, own: &WorkerDirectory) {
+        if self.assignment.node.copies == 1 {
+            return;
         }
-
-        if job.copies == 1 {
-            return Group::start(config, None);
-        }
-
-        config.link_timeout = COPIES_LINK_TIMEOUT;
-        config.failover_timeout = Some(COPIES_FAILOVER_TIMEOUT);
-        config.fault_timeout = Some(FAILOVER_TIMEOUT);
 
         // A volume that can't be written fails the next step, with a better message.
         let witness = create_directory(own.path()).and_then(|()| File::create(own.path().join(WITNESS_FILE)));
         if let Ok(file) = witness {
             _ = self.witness.set(file);
         }
-
-        let settings = copies::settings(&job.directory, job.ordinal, job.addresses.len(), job.copies, job.epoch.to_string());
-        Group::start(config, Some(Copies::open(settings)?))
     }
 }
 
@@ -342,7 +301,7 @@ impl Reporter {
         };
 
         let job = &self.child.assignment;
-        let export = || results::export_views(&run.plan, &WorkerDirectory::of(&job.directory, self.ordinal));
+        let export = || results::export_views(&run.plan, &WorkerDirectory::of(&job.node.directory, self.ordinal));
         self.report(match job.exports_views.then(export).transpose() {
             Ok(has_views) => Report::Ended { end, has_views: has_views == Some(true), notes: Vec::new() },
             Err(error) => Report::Failed(error.into()),

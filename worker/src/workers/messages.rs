@@ -13,7 +13,7 @@ use tiderace_engine::error::{Code, Diagnostic, Span};
 use tiderace_engine::operators::{LastRejected, Watermark};
 use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
 use tiderace_node::job_file::JOB_BYTES_MAX;
-use tiderace_runner::group::Pem;
+use tiderace_node::local::LocalConfig;
 
 use crate::listen::Listen;
 use crate::output::progress::silence_text;
@@ -24,14 +24,7 @@ const MESSAGE_BYTES_MAX: u64 = 8 * JOB_BYTES_MAX;
 /// The first message to a worker. It carries the job's text, which may have come from stdin, and whose file may change.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Assignment {
-    pub ordinal: usize,
-    pub addresses: Vec<String>,
-    pub tls: Pem,
-    /// The directory of all workers.
-    pub directory: PathBuf,
-    pub epoch: u64,
-    pub expects_checkpoint: bool,
-    pub copies: usize,
+    pub node: LocalConfig,
     pub cores: usize,
     pub memory_bytes: usize,
     pub pin: bool,
@@ -47,12 +40,10 @@ pub(super) struct Assignment {
     pub variables: BTreeMap<String, String>,
     pub secrets: Option<PathBuf>,
     pub state_directory: Option<PathBuf>,
-    /// What the restore has decided: the job's definition, record and plan version, and whether it has the first edition.
-    pub definition: String,
+    /// What the restore has decided: the job's record and plan version, and whether it has the first edition.
     pub record: String,
     pub plan_version: u32,
     pub is_first_edition: bool,
-    pub reopens_finished: bool,
     pub listen: Option<Listen>,
 }
 

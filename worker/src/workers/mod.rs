@@ -8,8 +8,6 @@
 //! The parent does what the operator and the kubelet do for pods, and takes no part in the job itself.
 
 pub(crate) mod child;
-pub(crate) mod copies;
-mod directory;
 mod messages;
 mod process;
 mod results;
@@ -30,11 +28,10 @@ use tiderace_engine::runtime::restore::{self, Prepared, StoredCheckpoint};
 use tiderace_node::job::planning::{self, Demand, Given};
 use tiderace_node::job::{machine, plan_check};
 use tiderace_node::job_file::JobFile;
+use tiderace_node::local::{self, Directory, LocalConfig, Shape, Stored, WorkerDirectory};
 use tiderace_runner::group::Pem;
 use tiderace_runner::{Restore, checkpoint_location};
 
-pub(crate) use self::directory::check_one_process;
-use self::directory::{Directory, DirectoryRecord, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
 use crate::args::{LogFormat, RunArgs};
@@ -93,12 +90,17 @@ pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, worker
     launched.unwrap_or_else(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))
 }
 
-/// Records that the job has reached `checkpoint`, having started from `resumed`.
-fn note_checkpoint(directory: &mut Directory, checkpoint: u64, resumed: u64) -> Result<(), Diagnostic> {
-    if checkpoint > 0 {
-        directory.set_has_checkpoint()?;
-    }
-    if checkpoint > resumed { copies::end_rescale(directory) } else { Ok(()) }
+/// How many copies the flag or the manifest asks for.
+fn copies_wanted(file: &JobFile, arguments: &RunArgs, workers: usize, location: &Path) -> Result<usize, Diagnostic> {
+    let copies = arguments.copies.map_or(file.copies.min(workers), usize::from);
+    let (why, hint) = if copies > workers {
+        (format!("each of the {workers} workers keeps at most one"), "raise --workers, or lower --copies")
+    } else if copies > 1 && is_remote(location) {
+        ("the checkpoints are in a bucket, where every worker can read them already".to_owned(), "use a folder, or --copies 1")
+    } else {
+        return Ok(copies);
+    };
+    Err(Diagnostic::new(Code::InvalidConfig, format!("cannot keep {copies} copies: {why}")).hint(hint))
 }
 
 impl<'a> Launch<'a> {
@@ -129,24 +131,17 @@ impl<'a> Launch<'a> {
         );
         named.is_none().then(|| tiderace_runner::check_needs_no_restore(&first)).transpose()?;
 
-        let temporary = named.is_none().then(|| arguments.restore.check_unused().and_then(|()| directory::temporary()));
+        let temporary = named.is_none().then(|| arguments.restore.check_unused().and_then(|()| local::temporary()));
         let temporary = temporary.transpose()?;
         let location = named.as_deref().or(temporary.as_ref().map(TempDir::path)).unwrap_or(Path::new(""));
         let working = WorkingDirectory::open(location, workers, &|text| console.info(text))?;
-        let copies = copies::wanted(file, arguments, workers, location)?;
-        copies::recover(working.path(), arguments)?;
+        let copies = copies_wanted(file, arguments, workers, location)?;
+        let is_restored = arguments.restore.restore_from.is_some();
+        local::recover(working.path(), is_restored)?;
 
-        let own = StoredCheckpoint::open(working.path())?;
-        if !is_remote(location)
-            && arguments.restore.restore_from.is_none()
-            && let Some(path) = &own
-        {
-            directory::check_volumes(path)?;
-        }
-
-        // Since then the job may have run in one process.
-        let before =
-            DirectoryRecord::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
+        let stored = Stored::read(working.path(), !is_remote(location) && !is_restored)?;
+        let stored_workers = stored.workers().unwrap_or(workers);
+        let Stored { checkpoint: own, record: before } = stored;
         let available = machine::cores_available();
         let cores = match &before {
             Some(record) if arguments.job.cores.is_none() && record.shape.workers == workers => record.shape.cores,
@@ -160,11 +155,8 @@ impl<'a> Launch<'a> {
         planning::check_size(file, workers, cores)?;
 
         // The rows of a final table are in the workers' folders, and neither in a bucket nor in another job's state.
-        let has_all_rows =
-            !is_remote(location) && arguments.restore.restore_from.is_none() && (own.is_none() || before.is_some());
+        let has_all_rows = !is_remote(location) && !is_restored && (own.is_none() || before.is_some());
         let shape = Shape { workers, cores, collects_results: !first.results.is_empty() && has_all_rows };
-        let started = before.as_ref().map_or(workers, |before| before.shape.workers);
-        let stored_workers = own.as_ref().map_or(started, |own| own.shape().workers);
 
         if let Some(before) = before.filter(|_| own.is_some()) {
             before.shape.check(&shape, working.path())?;
@@ -217,13 +209,7 @@ impl<'a> Launch<'a> {
 
         let signals = restarts.signals();
         restarts.watch(&self.plan)?;
-        copies::remove_unwanted(self.restore.directory(), self.copies)?;
-        let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape, self.stored_workers)?;
-
-        // A worker's folder without the record would count as damage.
-        directory.write()?;
-        copies::forget_former_workers(&directory, self.stored_workers)?;
-        directory.share_results(self.copies > 1)?;
+        let mut directory = Directory::begin(self.restore.directory().to_owned(), self.shape, self.stored_workers, self.copies)?;
 
         let options = foreground::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
         let target = self.restore.target(&self.plan, &options, Some(self.shape.workers))?;
@@ -262,7 +248,7 @@ impl<'a> Launch<'a> {
             outcome = other;
         }
 
-        if let Err(error) = copies::bring_home(&directory.path, &directory.record, false) {
+        if let Err(error) = local::bring_home(&directory.path, &directory.record, false) {
             console.info(&format!("a worker's folder may be outdated until the job resumes: {}", error.message));
         }
 
@@ -314,14 +300,19 @@ impl<'a> Launch<'a> {
         let tls = Pem::generate()
             .map_err(|error| Diagnostic::new(Code::Certificates, format!("cannot create certificates: {error}")))?;
 
-        Ok(Assignment {
+        let node = LocalConfig {
             ordinal: 0,
             addresses,
             tls,
             directory: directory.path.clone(),
             epoch: directory.record.epoch,
-            expects_checkpoint: directory.record.has_checkpoint,
             copies: self.copies,
+            expects_checkpoint: directory.record.has_checkpoint,
+            definition: self.plan.definition().to_owned(),
+            reopens_finished: prepared.reopens_finished || self.listen.is_some() || !self.queries.is_empty(),
+        };
+        Ok(Assignment {
+            node,
             cores: self.shape.cores,
             memory_bytes: options.memory_bytes,
             pin: options.pin,
@@ -334,11 +325,9 @@ impl<'a> Launch<'a> {
             variables: self.given.variables.clone(),
             secrets: arguments.job.secrets.clone(),
             state_directory: options.state_directory,
-            definition: self.plan.definition().to_owned(),
             record: self.restore.migration.record.clone(),
             plan_version: self.plan.version().number(),
             is_first_edition: self.plan.edition() == Edition::First,
-            reopens_finished: prepared.reopens_finished || self.listen.is_some(),
             listen: self.listen.clone(),
         })
     }
@@ -378,7 +367,8 @@ impl<'a> Launch<'a> {
         let mut is_announced = false;
         loop {
             let notes = workers.poll(POLL_INTERVAL);
-            match notes.and_then(|notes| note_checkpoint(directory, workers.checkpoint, resumed).map(|()| notes)) {
+            let Directory { path, record, .. } = &mut *directory;
+            match notes.and_then(|notes| record.note_checkpoint(path, workers.checkpoint, resumed).map(|()| notes)) {
                 Ok(notes) => {
                     for note in &notes {
                         screen.say(console, note);

@@ -35,7 +35,7 @@ pub(super) struct Process {
 impl Process {
     /// Starts a worker, and returns the threads that forward its stdout and stderr. It is killed when the calling thread ends.
     pub fn start(assignment: &Assignment, events: &SyncSender<Event>) -> io::Result<(Self, [JoinHandle<()>; 2])> {
-        let ordinal = assignment.ordinal;
+        let ordinal = assignment.node.ordinal;
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
 

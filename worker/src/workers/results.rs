@@ -21,9 +21,8 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::{CoreId, Epoch};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::Role;
+use tiderace_node::local::WorkerDirectory;
 use tiderace_storage::{create_directory, sync_directory};
-
-use super::directory::WorkerDirectory;
 
 /// A kind of change is stored as its index here.
 const KINDS: [RowKind; 4] = [RowKind::Insert, RowKind::UpdateBefore, RowKind::UpdateAfter, RowKind::Delete];

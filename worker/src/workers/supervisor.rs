@@ -83,7 +83,7 @@ impl Supervisor {
         let blank = blank(graph, assignment.cores);
         let worker = |_| Worker { process: None, counts: Counts::default(), earlier: blank.clone(), end: None, has_views: false };
         let mut this = Self {
-            workers: assignment.addresses.iter().map(worker).collect(),
+            workers: assignment.node.addresses.iter().map(worker).collect(),
             assignment,
             sender,
             events,
@@ -114,8 +114,8 @@ impl Supervisor {
     }
 
     fn spawn(&mut self, ordinal: usize) -> Result<()> {
-        self.assignment.ordinal = ordinal;
-        self.assignment.expects_checkpoint |= self.checkpoint > 0;
+        self.assignment.node.ordinal = ordinal;
+        self.assignment.node.expects_checkpoint |= self.checkpoint > 0;
 
         let (process, forwarders) = Process::start(&self.assignment, &self.sender).map_err(|error| {
             Diagnostic::new(Code::Internal, format!("cannot start worker {ordinal}: {error}"))

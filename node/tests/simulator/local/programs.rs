@@ -1,33 +1,25 @@
-//! The programs of a simulated job: hosts of the runner, like `tiderace run` and its workers.
+//! The programs of a simulated job: `tiderace run`, and the parent and the nodes of `run --workers`.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_cluster::{Config, Peers};
+use tiderace_base::error::Result;
+use tiderace_node::local::{self, Directory, DirectoryRecord, LocalConfig, LocalNode, Program, Shape, Stored};
 use tiderace_planner::plan::{JobPlan, Planner, Verdict};
-use tiderace_runner::copies::{self, Copies, Place, recover_all};
-use tiderace_runner::group::{self, Failover, Group, Member, OutputFolders, Pem};
+use tiderace_runner::copies::Copies;
+use tiderace_runner::group::Pem;
 use tiderace_runner::{
     Events, Restore, Run, RunEnd, Runner, StatePolicy, Stop, StopSignal, checkpoint_options, first_error, job_options,
 };
+use tiderace_runtime::runtime::RunOptions;
 use tiderace_runtime::runtime::remote::WorkingDirectory;
-use tiderace_runtime::runtime::restore::{self, StoredCheckpoint, Target};
+use tiderace_runtime::runtime::restore::{self, Target};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, SavepointDestination, SavepointSource};
-use tiderace_runtime::runtime::{RunOptions, find_checkpoint};
 
-use crate::deployment::{CHECKPOINTS, COPIED_US, Deployment, HOSTS_MAX, JOB, Layout, Tuning, connectors};
+use crate::deployment::{CHECKPOINTS, COPIED_US, Deployment, JOB, Layout, Tuning, connectors};
 use crate::machine::scheduler::{self, Event};
 use crate::trace;
-
-const LINK_TIMEOUT: Duration = Duration::from_secs(2);
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The workers whose copies count, as `workers.json` has them; 0 while there are none, or they are being removed.
-static COPYING_WORKERS: AtomicUsize = AtomicUsize::new(0);
 
 /// What the processes of a job need to start.
 pub struct Launch {
@@ -36,6 +28,9 @@ pub struct Launch {
     pub reopens_finished: bool,
     /// All processes use one directory.
     pub target: Target,
+    pub directory: PathBuf,
+    /// Set for a job with workers.
+    pub record: Option<DirectoryRecord>,
     pub _working: Option<WorkingDirectory>,
 }
 
@@ -59,44 +54,13 @@ fn say(text: &str) {
 
 /// Saves the last checkpoint of a job that has stopped.
 pub fn take_savepoint(location: &Path, destination: &Path) -> Result<Exit> {
-    bring_home(location)?;
+    local::recover(location, false)?;
     let source = SavepointSource::open(location, &say)?;
     SavepointDestination::new(destination, location, &say)?.write(&source.pin(&say)?)?;
     Ok(Exit::Finished)
 }
 
-fn copies_settings(location: &Path, ordinal: usize, workers: usize, wanted: usize, start: String) -> copies::Settings {
-    let folder = location.join(format!("worker-{ordinal}"));
-    let layout = copies::Layout::of_process(&folder, Path::new("checkpoints"));
-    copies::Settings { ordinal, workers, wanted, start, folder: folder.join("copies"), layout, place: Place::default() }
-}
-
-/// Does nothing for a location without copies.
-fn bring_home(location: &Path) -> Result<()> {
-    let workers = COPYING_WORKERS.load(Ordering::Relaxed);
-    let start = format!("at {}", scheduler::now_us());
-    let volumes = Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, workers, workers, start.clone())));
-    if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), 0..0) } else { Ok(()) }
-}
-
 impl Deployment {
-    fn prepare_copies(&self) -> Result<()> {
-        let workers = if self.layout.copies > 1 { self.layout.processes() } else { 0 };
-        bring_home(&self.location)?;
-
-        if workers == 0 || workers != COPYING_WORKERS.load(Ordering::Relaxed) {
-            COPYING_WORKERS.store(0, Ordering::Relaxed);
-            for worker in (0..HOSTS_MAX).map(|worker| self.folder_of(worker)).filter(|worker| worker.join("copies").exists()) {
-                let removed =
-                    std::fs::remove_dir_all(worker.join("copies")).and_then(|()| tiderace_storage::sync_directory(&worker));
-                removed.map_err(|error| Diagnostic::new(Code::CheckpointFailed, error.to_string()))?;
-            }
-        }
-
-        COPYING_WORKERS.store(workers, Ordering::Relaxed);
-        Ok(())
-    }
-
     /// Plans the job for its checkpoint, and brings the state into its plan and layout.
     pub fn prepare(self) -> Result<Exit> {
         let mut planner = Planner::new().connectors(connectors()).cores(self.layout.processes() * self.layout.cores_each);
@@ -107,10 +71,12 @@ impl Deployment {
     }
 
     fn prepare_directory(self, planner: &Planner) -> Result<Launch> {
-        self.prepare_copies()?;
         let working = WorkingDirectory::open(&self.location, self.layout.processes(), &say)?;
+        local::recover(working.path(), false)?;
+        let stored = Stored::read(working.path(), false)?;
+
         let mut policy = StatePolicy::default();
-        if let (Some(savepoint), None) = (&self.savepoint, StoredCheckpoint::open(working.path())?) {
+        if let (Some(savepoint), None) = (&self.savepoint, &stored.checkpoint) {
             trace::count("restored savepoints");
             policy.savepoint = Some((Savepoint::open(savepoint, &say)?, RestoreMode::Continue));
         }
@@ -120,6 +86,7 @@ impl Deployment {
             trace::count("rebuilding edits");
         }
 
+        let record = self.begin(restore.directory(), &stored)?;
         let target = restore.target(&plan, &self.options(&plan, 0), self.layout.workers)?;
         let prepared = restore.prepare(&plan, &target, &say)?;
         if let Some(stored) = restore.stored() {
@@ -127,8 +94,23 @@ impl Deployment {
             trace::count(if stored.shape() == target.shape { "resumed starts" } else { "rescales" });
         }
 
-        let reopens_finished = prepared.reopens_finished;
-        Ok(Launch { deployment: self, planner: restore.planner, reopens_finished, target, _working: Some(restore.working) })
+        Ok(Launch {
+            deployment: self,
+            reopens_finished: prepared.reopens_finished,
+            target,
+            directory: restore.directory().to_owned(),
+            record,
+            planner: restore.planner,
+            _working: Some(restore.working),
+        })
+    }
+
+    /// Records the start in the directory.
+    fn begin(&self, path: &Path, stored: &Stored) -> Result<Option<DirectoryRecord>> {
+        let Some(workers) = self.layout.workers else { return local::remove_unwanted(path, 1).map(|()| None) };
+        let shape = Shape { workers, cores: self.layout.cores_each, collects_results: false };
+        let directory = Directory::begin(path.to_owned(), shape, stored.workers().unwrap_or(workers), self.layout.copies)?;
+        Ok(Some(directory.record))
     }
 
     fn options(&self, plan: &JobPlan, worker: usize) -> RunOptions {
@@ -152,39 +134,23 @@ impl Launch {
         let stop = Arc::<StopSignal>::default();
         let new_plan = |_| self.planner.plan(&deployment.sql).map_err(first_error);
         let plan = new_plan(worker)?;
-
-        let mut checkpoints = checkpoint_options(&plan, PathBuf::new(), self.reopens_finished);
-        checkpoints.directory = self.target.volumes[worker].clone();
-        checkpoints.definition = self.target.definition.clone();
-
-        let runner =
-            Runner::new(RunOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
-        let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone(), copies: None };
-        let (end, _) = match deployment.layout.workers {
-            None => runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(&self.target)))?,
-            Some(_) => {
-                let layout = deployment.layout;
-                let work = &deployment.folder_of(worker);
-                let find = || find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism);
-                let found = (layout.copies == 1).then(find).transpose()?.flatten();
-
+        let options = deployment.options(&plan, worker);
+        let mut observer = Observer { worker, must_stop, stop: stop.clone(), ..Observer::default() };
+        let (end, _) = match &self.record {
+            None => {
+                let mut checkpoints = checkpoint_options(&plan, self.directory.clone(), self.reopens_finished);
+                checkpoints.definition = self.target.definition.clone();
+                let runner = Runner::new(RunOptions { checkpoints: Some(checkpoints), ..options }, &stop);
+                runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(&self.target)))?
+            }
+            Some(record) => {
                 // The process stays up after the job's end, so that the others keep their quorum.
-                let group = self.join(worker, epoch, found.map_or(0, |found| found.version))?;
-                let group = &*Box::leak(Box::new(group));
-                observer.copies = group.copies().cloned();
+                let node = Box::leak(Box::new(LocalNode::join(&self.config(worker, epoch, record), &plan, options)?));
+                observer.copies = node.group.copies().cloned();
+                observer.parent = (worker == 0).then(|| (self.directory.clone(), record.clone()));
 
-                let output = &OutputFolders::default();
-                let failover = group.has_failover().then_some(Failover {
-                    mirror: None,
-                    work,
-                    output,
-                    progress: &say,
-                    events_of: &take_over,
-                    serving_bytes: 0,
-                });
-
-                let member = Member { group, plan: &new_plan, plan_hash: "", expects_checkpoint: false, job_uid: None, failover };
-                runner.run_as(&member, plan, &mut observer)?
+                let program = Program { plan: &new_plan, plan_hash: "", events_of: &take_over, stop: &stop };
+                node.run(&program, plan, &mut observer)?
             }
         };
 
@@ -195,21 +161,18 @@ impl Launch {
         }
     }
 
-    fn join(&self, worker: usize, epoch: &Epoch, checkpoint: u64) -> Result<Group> {
-        let addresses =
-            Vec::from_iter((0..self.deployment.layout.processes()).map(|worker| format!("127.0.0.1:{}", 8000 + worker)));
-        let listener = TcpListener::bind(&addresses[worker]).unwrap();
-        let tls = Arc::new(epoch.certificates.configs().unwrap());
-
-        let mut config = Config::new(JOB, epoch.number, group::build(), self.deployment.folder_of(worker).join("raft"));
-        config.checkpoint = checkpoint;
-        config.link_timeout = LINK_TIMEOUT;
-        config.failover_timeout = self.deployment.has_failover().then_some(FAILOVER_TIMEOUT);
-        config.peers = Some(Peers::new(worker, addresses, listener, tls));
-
-        let Deployment { layout, location, .. } = &self.deployment;
-        let settings = copies_settings(location, worker, layout.processes(), layout.copies, epoch.number.to_string());
-        Group::start(config, (layout.copies > 1).then(|| Copies::open(settings)).transpose()?)
+    fn config(&self, ordinal: usize, epoch: &Epoch, record: &DirectoryRecord) -> LocalConfig {
+        LocalConfig {
+            ordinal,
+            addresses: (0..record.shape.workers).map(|worker| format!("127.0.0.1:{}", 8000 + worker)).collect(),
+            tls: epoch.certificates.clone(),
+            directory: self.directory.clone(),
+            epoch: epoch.number,
+            copies: self.deployment.layout.copies,
+            expects_checkpoint: record.has_checkpoint,
+            definition: self.target.definition.clone(),
+            reopens_finished: self.reopens_finished,
+        }
     }
 }
 
@@ -228,6 +191,8 @@ struct Observer {
     stop: Arc<StopSignal>,
     /// Only for a process's own worker.
     copies: Option<Arc<Copies>>,
+    /// The parent has exited here, so worker 0 keeps the record of its directory.
+    parent: Option<(PathBuf, DirectoryRecord)>,
 }
 
 impl Events for Observer {
@@ -244,6 +209,11 @@ impl Events for Observer {
         }
 
         let completed = run.job.checkpoint_stats().unwrap().completed;
+        if let Some((path, record)) = &mut self.parent {
+            // After a fault of the disk, the record stays as a killed parent leaves it.
+            let _failed = record.note_checkpoint(path, completed, 0);
+        }
+
         if self.worker == 0 && completed > self.counted {
             CHECKPOINTS.fetch_add(completed - std::mem::replace(&mut self.counted, completed), Ordering::Relaxed);
             scheduler::wake(Event::Director, 1);

@@ -67,13 +67,17 @@ impl Scenario<LocalJob> {
         let deployment = Deployment { sql, ..self.deployment.clone() };
         let order = match self.supervisor.launch.as_deref() {
             // The last job with another plan, as after a change of the planner. Only the cores can notice the difference.
-            Some(Launch { planner, target, .. }) if target.volumes == stored.volumes() && !self.random.one_in(4) => {
+            Some(Launch { planner, target, directory, record, .. })
+                if target.volumes == stored.volumes() && !self.random.one_in(4) =>
+            {
                 unsimulated(|| restore::discard(target)).unwrap();
                 Order::Run(Arc::new(Launch {
                     deployment,
                     planner: planner.clone(),
                     reopens_finished: false,
                     target: target.clone(),
+                    directory: directory.clone(),
+                    record: record.clone(),
                     _working: None,
                 }))
             }

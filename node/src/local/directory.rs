@@ -19,6 +19,8 @@ use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_runner::Restore;
 use tiderace_storage::{create_directory, replace_file, sync_directory};
 
+use super::copies;
+
 const RECORD_FILE: &str = "workers.json";
 /// The same name as in the directory of a job in one process, so that the two exclude each other.
 const LOCK_FILE: &str = ".lock";
@@ -30,7 +32,7 @@ const FORMAT: u32 = 1;
 /// How the job was last started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Shape {
+pub struct Shape {
     pub workers: usize,
     /// Of each worker.
     pub cores: usize,
@@ -40,7 +42,7 @@ pub(super) struct Shape {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct DirectoryRecord {
+pub struct DirectoryRecord {
     format: u32,
     pub shape: Shape,
     /// Counts the starts. Each has a Raft group of its own.
@@ -57,14 +59,14 @@ pub(super) struct DirectoryRecord {
 
 /// The directory, locked until this is dropped.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub struct Directory {
     pub path: PathBuf,
     pub record: DirectoryRecord,
     _lock: File,
 }
 
 /// One worker's part of the directory.
-pub(super) struct WorkerDirectory(PathBuf);
+pub struct WorkerDirectory(PathBuf);
 
 impl WorkerDirectory {
     pub fn of(directory: &Path, ordinal: usize) -> Self {
@@ -141,7 +143,7 @@ impl Shape {
 
 impl DirectoryRecord {
     /// How many workers' folders may have copies.
-    pub fn folders(&self) -> usize {
+    pub(super) fn folders(&self) -> usize {
         self.shape.workers.max(self.rescaled.end)
     }
 
@@ -167,14 +169,56 @@ impl DirectoryRecord {
         }
     }
 
-    pub fn write(&self, path: &Path) -> Result<(), Diagnostic> {
+    pub(super) fn write(&self, path: &Path) -> Result<(), Diagnostic> {
         let text = serde_json::to_vec(self).map_err(io::Error::from);
         text.and_then(|text| replace_file(path, RECORD_FILE, &text)).map_err(|error| unusable(path, &error))
     }
+
+    /// Records that the job in `path` has reached `checkpoint`, having started from `resumed`.
+    pub fn note_checkpoint(&mut self, path: &Path, checkpoint: u64, resumed: u64) -> Result<(), Diagnostic> {
+        // So that emptied folders of workers are noticed.
+        if checkpoint > 0 && !self.has_checkpoint {
+            self.has_checkpoint = true;
+            self.write(path)?;
+        }
+
+        // The copies in the folders of former workers no longer count.
+        if checkpoint > resumed && !self.rescaled.is_empty() {
+            copies::remove_folders(path, self.shape.workers..self.folders())?;
+            self.rescaled = 0..0;
+            self.write(path)?;
+        }
+        Ok(())
+    }
 }
 
-/// Refuses a checkpoint that lacks a whole worker's part. Reading it would report one missing file, as damage.
-pub(super) fn check_volumes(stored: &StoredCheckpoint) -> Result<(), Diagnostic> {
+/// What a directory has before a start.
+pub struct Stored {
+    pub checkpoint: Option<StoredCheckpoint>,
+    /// `None` also if the job has run in one process since.
+    pub record: Option<DirectoryRecord>,
+}
+
+impl Stored {
+    /// `checks_volumes` refuses a checkpoint that lacks a whole worker's part. Reading it would report one missing file, as damage.
+    pub fn read(path: &Path, checks_volumes: bool) -> Result<Self, Diagnostic> {
+        let checkpoint = StoredCheckpoint::open(path)?;
+        if let Some(stored) = checkpoint.as_ref().filter(|_| checks_volumes) {
+            check_volumes(stored)?;
+        }
+
+        let is_of_workers = checkpoint.as_ref().is_none_or(|stored| stored.volumes() != [path]);
+        Ok(Self { checkpoint, record: DirectoryRecord::read(path)?.filter(|_| is_of_workers) })
+    }
+
+    /// The workers of the checkpoint, or else of the last start.
+    pub fn workers(&self) -> Option<usize> {
+        let started = self.record.as_ref().map(|record| record.shape.workers);
+        self.checkpoint.as_ref().map(|stored| stored.shape().workers).or(started)
+    }
+}
+
+fn check_volumes(stored: &StoredCheckpoint) -> Result<(), Diagnostic> {
     let Some(missing) = stored.volumes().iter().find(|volume| !volume.exists()) else { return Ok(()) };
     let message = format!("{} is missing, which has a worker's part of checkpoint {}", missing.display(), stored.version());
     Err(Diagnostic::new(Code::StateLost, message)
@@ -182,7 +226,7 @@ pub(super) fn check_volumes(stored: &StoredCheckpoint) -> Result<(), Diagnostic>
 }
 
 /// Refuses to run a job in one process where that would lose what its workers have stored.
-pub(crate) fn check_one_process(restore: &Restore) -> Result<(), Diagnostic> {
+pub fn check_one_process(restore: &Restore) -> Result<(), Diagnostic> {
     let path = restore.directory();
     match (DirectoryRecord::read(path)?, restore.stored()) {
         (Some(DirectoryRecord { shape, .. }), Some(stored)) if shape.collects_results && stored.volumes() != [path] => {
@@ -197,7 +241,7 @@ pub(crate) fn check_one_process(restore: &Restore) -> Result<(), Diagnostic> {
 }
 
 /// Creates a private directory among the temporary files.
-pub(super) fn temporary() -> Result<TempDir, Diagnostic> {
+pub fn temporary() -> Result<TempDir, Diagnostic> {
     use std::os::unix::fs::PermissionsExt as _;
     let created = tempfile::Builder::new().prefix("tiderace-run-").permissions(fs::Permissions::from_mode(0o700)).tempdir();
     created.map_err(|error| unusable(&std::env::temp_dir(), &error))
@@ -222,9 +266,9 @@ pub(super) fn remove_folder(folder: &Path) -> Result<(), Diagnostic> {
 }
 
 impl Directory {
-    /// Creates or locks the directory, and counts this start. [`Self::write`] records it. The newest checkpoint is of
-    /// `stored_workers`.
-    pub fn open(path: PathBuf, shape: Shape, stored_workers: usize) -> Result<Self, Diagnostic> {
+    /// Creates or locks the directory, and records a start with this many `copies`. `stored_workers` are those of [`Stored`].
+    pub fn begin(path: PathBuf, shape: Shape, stored_workers: usize, copies: usize) -> Result<Self, Diagnostic> {
+        copies::remove_unwanted(&path, copies)?;
         let lock = lock(&path)?;
         let mut record = DirectoryRecord::read(&path)?.unwrap_or(DirectoryRecord {
             format: FORMAT,
@@ -239,20 +283,18 @@ impl Directory {
         record.shape = shape;
         record.epoch += 1;
         record.discards_copies = false;
-        Ok(Self { path, record, _lock: lock })
-    }
 
-    /// Records that the job has a checkpoint, so that emptied worker directories are noticed.
-    pub fn set_has_checkpoint(&mut self) -> Result<(), Diagnostic> {
-        if std::mem::replace(&mut self.record.has_checkpoint, true) { Ok(()) } else { self.write() }
-    }
+        // A worker's folder without the record would count as damage.
+        record.write(&path)?;
+        copies::forget_former_workers(&path, &record, stored_workers)?;
 
-    pub fn write(&self) -> Result<(), Diagnostic> {
-        self.record.write(&self.path)
+        let directory = Self { path, record, _lock: lock };
+        directory.share_results(copies > 1)?;
+        Ok(directory)
     }
 
     /// Moves the rows of bare queries out of the workers' folders if the job has copies, or has had some.
-    pub fn share_results(&self, has_copies: bool) -> Result<(), Diagnostic> {
+    fn share_results(&self, has_copies: bool) -> Result<(), Diagnostic> {
         let shared = self.path.join(SHARED_RESULTS);
         let share = || {
             create_directory(&shared)?;

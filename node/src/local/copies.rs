@@ -4,26 +4,10 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
-use tiderace_engine::error::{Code, Diagnostic, Result};
-use tiderace_engine::runtime::remote::is_remote;
-use tiderace_node::job_file::JobFile;
+use tiderace_engine::error::Result;
 use tiderace_runner::copies::{Layout, Place, Settings, recover_all};
 
-use super::directory::{self, Directory, DirectoryRecord, WorkerDirectory};
-use crate::args::RunArgs;
-
-/// How many copies the flag or the manifest asks for.
-pub(super) fn wanted(file: &JobFile, arguments: &RunArgs, workers: usize, location: &Path) -> Result<usize> {
-    let copies = arguments.copies.map_or(file.copies.min(workers), usize::from);
-    let (why, hint) = if copies > workers {
-        (format!("each of the {workers} workers keeps at most one"), "raise --workers, or lower --copies")
-    } else if copies > 1 && is_remote(location) {
-        ("the checkpoints are in a bucket, where every worker can read them already".to_owned(), "use a folder, or --copies 1")
-    } else {
-        return Ok(copies);
-    };
-    Err(Diagnostic::new(Code::InvalidConfig, format!("cannot keep {copies} copies: {why}")).hint(hint))
-}
+use super::directory::{self, DirectoryRecord, WorkerDirectory};
 
 pub(super) fn settings(directory: &Path, ordinal: usize, workers: usize, wanted: usize, start: String) -> Settings {
     let own = WorkerDirectory::of(directory, ordinal);
@@ -33,7 +17,7 @@ pub(super) fn settings(directory: &Path, ordinal: usize, workers: usize, wanted:
 
 /// Gives each worker's folder its current state, so that the directory can be read like any other. The caller holds its lock.
 /// `is_optional` accepts that a state has no copy left.
-pub(super) fn bring_home(directory: &Path, record: &DirectoryRecord, is_optional: bool) -> Result<()> {
+pub fn bring_home(directory: &Path, record: &DirectoryRecord, is_optional: bool) -> Result<()> {
     if !has_copies(directory, record) {
         return Ok(());
     }
@@ -54,18 +38,16 @@ fn lock_if_any(directory: &Path) -> Result<Option<(DirectoryRecord, File)>> {
     record.map(|record| Ok((record, directory::lock(directory)?))).transpose()
 }
 
-/// Like [`bring_home`], before a job is planned.
-pub(crate) fn recover(directory: &Path, arguments: &RunArgs) -> Result<()> {
+/// Like [`bring_home`], before a job is planned. A job that `is_restored` from a savepoint needs none of its state.
+pub fn recover(directory: &Path, is_restored: bool) -> Result<()> {
     match lock_if_any(directory)? {
-        Some((record, _lock)) if !record.discards_copies => {
-            bring_home(directory, &record, arguments.restore.restore_from.is_some())
-        }
+        Some((record, _lock)) if !record.discards_copies => bring_home(directory, &record, is_restored),
         _ => Ok(()),
     }
 }
 
 /// Removes all copies, unless the job keeps several `copies`. A job that is refused must not get here.
-pub(crate) fn remove_unwanted(directory: &Path, copies: usize) -> Result<()> {
+pub fn remove_unwanted(directory: &Path, copies: usize) -> Result<()> {
     let Some((mut record, _lock)) = lock_if_any(directory)? else { return Ok(()) };
     if !record.discards_copies && copies > 1 {
         return Ok(());
@@ -76,25 +58,15 @@ pub(crate) fn remove_unwanted(directory: &Path, copies: usize) -> Result<()> {
     remove_folders(directory, 0..record.folders())
 }
 
-fn remove_folders(directory: &Path, mut ordinals: Range<usize>) -> Result<()> {
+pub(super) fn remove_folders(directory: &Path, mut ordinals: Range<usize>) -> Result<()> {
     ordinals.try_for_each(|ordinal| directory::remove_folder(&WorkerDirectory::of(directory, ordinal).copies()))
 }
 
 /// Removes the copies of workers that the checkpoint of `stored_workers` doesn't have. A new worker would take them for its state.
-pub(super) fn forget_former_workers(directory: &Directory, stored_workers: usize) -> Result<()> {
-    let folders = directory.record.folders();
+pub(super) fn forget_former_workers(directory: &Path, record: &DirectoryRecord, stored_workers: usize) -> Result<()> {
+    let folders = record.folders();
     (0..folders).try_for_each(|ordinal| {
-        let volume = settings(&directory.path, ordinal, folders, folders, String::new());
+        let volume = settings(directory, ordinal, folders, folders, String::new());
         (stored_workers..folders).try_for_each(|worker| directory::remove_folder(&volume.folder_of(worker)))
     })
-}
-
-/// Call it once the start has a checkpoint: the copies in the folders of former workers no longer count.
-pub(super) fn end_rescale(directory: &mut Directory) -> Result<()> {
-    if directory.record.rescaled.is_empty() {
-        return Ok(());
-    }
-    remove_folders(&directory.path, directory.record.shape.workers..directory.record.folders())?;
-    directory.record.rescaled = 0..0;
-    directory.write()
 }
