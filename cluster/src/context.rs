@@ -17,7 +17,7 @@ use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::raft::{Raft, Store, is_quorum};
 use crate::volume::Group;
-use crate::{CopyStore, Error, Readiness, Status, TlsProvider, lock};
+use crate::{CopyStore, Error, Readiness, Status, TlsProvider, WarmUp, lock};
 
 /// What a worker says about its peers is up to a few greetings old.
 const FAULT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
@@ -43,15 +43,16 @@ pub(crate) struct Context {
     /// See [`Node::hand_over`](crate::Node::hand_over).
     pub is_leaving: AtomicBool,
     pub health: Mutex<Health>,
+    pub warm_up: Mutex<WarmUp>,
     pub snapshot_entries: u64,
     pub election_ms: (u64, u64),
     pub advertise: Option<SocketAddr>,
     pub tls: Option<Arc<dyn TlsProvider>>,
     /// By ordinal, including this worker; empty if it is the only one.
     pub peers: Vec<Peer>,
-    /// Notified when a greeting was answered or has failed.
+    /// Notified when a greeting was answered or has failed, and between runs.
     pub greeted: Notify,
-    /// Notified when a worker's readiness, a lease or the leader has changed.
+    /// Notified when a worker's readiness, a lease or the leader has changed, and between runs.
     pub leases_may_move: Notify,
     /// Set once it is durable.
     pub group: OnceLock<Group>,
@@ -90,6 +91,14 @@ impl Context {
     /// Whether the group has formed without a worker.
     pub fn was_absent(&self, worker: usize) -> bool {
         self.group.get().is_some_and(|group| group.volumes.get(worker) == Some(&Group::ABSENT))
+    }
+
+    /// What a worker has last said; `None` if it doesn't answer.
+    pub fn warm_up_of(&self, worker: usize) -> Option<WarmUp> {
+        if worker == self.identity.ordinal {
+            return Some(lock(&self.warm_up).clone());
+        }
+        Some(self.peers.get(worker)?.state().answer.as_ref()?.greeting.warm_up.clone())
     }
 
     pub fn report(&self) -> Report {

@@ -13,9 +13,10 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::greeting::Greeting;
+use crate::hand_back::{Decision, HandBack, View};
 use crate::health::{Fault, Judge};
 use crate::peer::Peer;
-use crate::{Role, lock};
+use crate::{Role, formation, lock};
 
 /// How often the leader looks for timeouts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,6 +53,7 @@ pub(crate) async fn assign_leases<F: Future>(
     let Some(failover_timeout) = context.failover_timeout else { return std::future::pending().await };
     let own = context.identity.ordinal;
     let mut judge = None;
+    let mut hand_back = HandBack::new(context.fault_timeout());
     let mut awake_since = Instant::now();
     let mut polled = Instant::now();
     loop {
@@ -102,8 +104,24 @@ pub(crate) async fn assign_leases<F: Future>(
         lock(&context.status).excluded = excluded;
 
         let has_copy = |worker, host| context.copies.as_ref().is_some_and(|copies| copies.has_copy(worker, host));
-        let next = state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers));
+        let warm_ups = Vec::from_iter((0..workers.len()).map(|worker| context.warm_up_of(worker).unwrap_or_default()));
+        let needs_new_group = formation::outsider_to_include(context).is_some();
+        let view = View { state: &state, presences: &workers, warm_ups: &warm_ups, needs_new_group };
+        let next = match hand_back.decide(polled, &view) {
+            Decision::Assign => {
+                state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers))
+            }
+            Decision::Wait => None,
+            Decision::Propose(proposal) => Some(proposal),
+        };
+
         if let Some(proposal) = next {
+            match proposal.command {
+                Command::Stop(_) => tracing::info!("a worker has returned: stopping at a checkpoint to hand its work back"),
+                Command::Abort(_) => tracing::warn!("the last checkpoint before a worker's return takes too long: ending the run"),
+                _ => {}
+            }
+
             let _ = timeout(COMMIT_TIMEOUT, commit(proposal)).await;
             if context.log.state().leases != state.leases {
                 context.leases_may_move.notify_one();

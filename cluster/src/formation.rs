@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tiderace_protocol::Log;
 use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
@@ -19,6 +20,8 @@ use crate::{Error, lock};
 
 /// Once a quorum has confirmed the volume, how long the other peers have to object before Raft starts.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a group that is to be replaced waits for its run to stop, in fault timeouts. The leader waits for one.
+const STOP_TIMEOUTS: u32 = 2;
 
 /// Joins the group and runs Raft, until either fails.
 pub(crate) async fn run(context: &Arc<Context>, volume: Arc<Mutex<Volume>>) -> Result<Infallible, Error> {
@@ -132,28 +135,44 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
 
 /// The peer that knows most may have been unreachable when Raft started.
 async fn keep_checking(context: &Context, store: &Store) -> Result<Infallible, Error> {
+    let mut wanted_since = None;
     loop {
         context.greeted.notified().await;
         check_log(context, store)?;
-        check_outsiders(context)?;
+
+        // The leader stops the run at a checkpoint first.
+        let checked = check_outsiders(context);
+        wanted_since = checked.is_err().then(|| wanted_since.unwrap_or_else(Instant::now));
+        let is_late = wanted_since.is_some_and(|since| since.elapsed() >= context.fault_timeout() * STOP_TIMEOUTS);
+        if is_late || !do_rows_flow(context) {
+            checked?;
+        }
     }
 }
 
-/// With failover, gives up the group for one that includes a worker with a new volume. A group that has a quorum goes on until all
-/// workers answer.
+/// Whether a run has begun, and all its workers answer.
+fn do_rows_flow(context: &Context) -> bool {
+    let state = context.log.state();
+    let answers = |worker: usize| worker == context.identity.ordinal || context.peers[worker].is_reachable();
+    state.started_us.is_some() && state.leases.iter().flatten().all(|lease| answers(lease.worker.into()))
+}
+
 fn check_outsiders(context: &Context) -> Result<(), Error> {
+    let gives_up = |worker| Err(Error::StateLost(format!("worker {worker} no longer has this group's Raft log")));
+    outsider_to_include(context).map_or(Ok(()), gives_up)
+}
+
+/// With failover, a worker with a new volume for which the group is to be given up. A group that has a quorum goes on until all
+/// workers answer.
+pub(crate) fn outsider_to_include(context: &Context) -> Option<usize> {
     let is_present = |peer: &Peer| peer.is_reachable() || peer.state().is_outsider;
     let has_quorum = || context.is_quorum_with(answers(context).into_iter().map(|(ordinal, _)| ordinal));
 
     // One that is still in another group leaves it when it reaches the others, and would keep a new one from forming until then.
     let is_free = |peer: &Peer| is_present(peer) && !peer.state().is_in_other_group;
     let is_better = || if has_quorum() { context.others().all(is_free) } else { is_complete(context, is_present) };
-    match context.others().find(|peer| peer.state().is_outsider) {
-        Some(peer) if context.failover_timeout.is_some() && is_better() => {
-            Err(Error::StateLost(format!("worker {} no longer has this group's Raft log", peer.ordinal)))
-        }
-        _ => Ok(()),
-    }
+    let outsider = context.others().find(|peer| peer.state().is_outsider)?;
+    (context.failover_timeout.is_some() && is_better()).then_some(outsider.ordinal)
 }
 
 fn check_log(context: &Context, store: &Store) -> Result<(), Error> {

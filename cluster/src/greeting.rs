@@ -20,7 +20,7 @@ use crate::peer::Peer;
 use crate::raft::{Progress, Store};
 use crate::server::GREETING_PATH;
 use crate::volume::Group;
-use crate::{Error, Readiness, lock};
+use crate::{Error, Readiness, WarmUp, lock};
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed greeting. It doubles up to [`INTERVAL`].
@@ -64,6 +64,8 @@ pub(crate) struct Greeting {
     has_lost_state: bool,
     pub readiness: Readiness,
     is_leaving: bool,
+    #[serde(default)]
+    pub warm_up: WarmUp,
     /// A worker with an empty volume can't tell by itself, and may lead a new group before that has a checkpoint.
     is_start_committed: bool,
     pub report: Report,
@@ -111,6 +113,7 @@ impl Identity {
 fn greeting(context: &Context) -> Greeting {
     let report = context.report();
     let excluded = lock(&context.status).excluded.clone();
+    let warm_up = lock(&context.warm_up).clone();
     Greeting {
         process: context.process,
         group: context.group.get().map(|group| group.id.clone()),
@@ -120,6 +123,7 @@ fn greeting(context: &Context) -> Greeting {
         has_lost_state: matches!(context.failure.get(), Some(Error::StateLost(_))),
         readiness: *lock(&context.readiness),
         is_leaving: context.is_leaving.load(Ordering::Relaxed),
+        warm_up,
         is_start_committed: context.is_start_committed(),
         report,
         excluded,
@@ -208,7 +212,8 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
         Ok(()) if is_superseded => {}
         Ok(()) => {
             record(context, peer, &theirs);
-            let is_known = peer.state().answer.as_ref().is_some_and(|answer| answer.greeting.readiness == theirs.readiness);
+            let is_same = |known: &Greeting| known.readiness == theirs.readiness && known.warm_up == theirs.warm_up;
+            let is_known = peer.state().answer.as_ref().is_some_and(|answer| is_same(&answer.greeting));
             if peer.set_process(theirs.process) || !is_known {
                 peer.greet.notify_one();
             }

@@ -21,7 +21,7 @@ use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::server::Server;
 use crate::volume::Volume;
-use crate::{Config, Error, Health, Readiness, Role, Status, copies, formation, greeting, lock, raft, random};
+use crate::{Config, Error, Health, Readiness, Role, Status, WarmUp, copies, formation, greeting, lock, raft, random};
 
 /// How long a shutdown waits for pending proposals and queued frames.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -105,6 +105,25 @@ impl Node {
             }
             self.context.leases_may_move.notify_one();
         }
+    }
+
+    /// Changes what this process tells the others about planned moves.
+    pub fn update_warm_up(&self, update: impl FnOnce(&mut WarmUp)) {
+        let mut warm_up = lock(&self.context.warm_up);
+        let before = warm_up.clone();
+        update(&mut warm_up);
+
+        if *warm_up != before {
+            for peer in self.context.others() {
+                peer.greet.notify_one();
+            }
+        }
+    }
+
+    /// What a worker has last said about planned moves; `None` if it doesn't answer.
+    #[must_use]
+    pub fn warm_up_of(&self, worker: usize) -> Option<WarmUp> {
+        self.context.warm_up_of(worker)
     }
 
     /// Tells the leader to give this process's lease to another at once, as it is about to exit.
@@ -318,6 +337,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         absent: config.absent,
         readiness: Mutex::default(),
         health: Mutex::default(),
+        warm_up: Mutex::default(),
         snapshot_entries: config.snapshot_entries,
         election_ms: config.election_ms,
         advertise: peers.as_ref().and_then(|peers| peers.advertise).zip(port).map(SocketAddr::from),

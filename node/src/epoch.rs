@@ -35,6 +35,9 @@ use crate::{runs, setup, start};
 const FAILED_LINGER: Duration = Duration::from_secs(2);
 /// How long a job may take to end after it is aborted.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A drain spends at most this part of its time waiting for standbys to catch up.
+const WARM_UP_PART: u32 = 3;
+const WARM_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The allocator returns freed memory to the OS when it next handles a block of this size, once the delay has passed.
 const PURGE_TRIGGER_BYTES: usize = 1 << 20;
 const PURGE_DELAY: Duration = Duration::from_secs(2);
@@ -198,12 +201,16 @@ async fn drain(host: &Arc<Host>, stop: &mut StopRequests, config: &Config) -> Ex
     let span = tracing::info_span!("drain", job = host.job(), epoch = host.epoch(), outcome = tracing::field::Empty);
     tracing::info!(parent: &span, seconds = grace.as_secs(), "received a signal; draining");
 
-    if !is_over(&host.state()) {
-        host.stop(None, StopMode::Drain);
-    }
+    let draining = async {
+        await_standbys(host, grace / WARM_UP_PART).await;
+        if !is_over(&host.state()) {
+            host.stop(None, StopMode::Drain);
+        }
+        let _host_is_alive = state.wait_for(is_over).await;
+    };
 
     let drained = tokio::select! {
-        over = tokio::time::timeout(grace, state.wait_for(is_over)) => over.is_ok(),
+        over = tokio::time::timeout(grace, draining) => over.is_ok(),
         () = stop.next() => false,
     };
     span.record("outcome", if drained { "drained" } else { "given up" });
@@ -215,6 +222,23 @@ async fn drain(host: &Arc<Host>, stop: &mut StopRequests, config: &Config) -> Ex
     }
 
     if host.state() == WorkerState::Failed { Exit::Failed } else { Exit::Success }
+}
+
+/// Lets rows flow until the workers that will take over have loaded this one's state, for at most `timeout`.
+async fn await_standbys(host: &Host, timeout: Duration) {
+    let Some(group) = host.group() else { return };
+    group.announce_drain();
+    let Some(standby) = group.lagging_standby() else { return };
+    tracing::info!(job = host.job(), "waiting for worker {standby} to catch up, as it will take over");
+
+    let caught_up = async {
+        while group.lagging_standby().is_some() {
+            tokio::time::sleep(WARM_UP_POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(timeout, caught_up).await.is_err() {
+        tracing::warn!(job = host.job(), "worker {standby} has not caught up in time, so rows will wait while it loads state");
+    }
 }
 
 /// Plans the job and runs it to its end, unless it has ended before.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{LogIdOptionExt, RaftMetrics, ServerState, SnapshotPolicy};
+use tiderace_protocol::{Log, Phase};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -129,6 +130,12 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
             if context.identity.workers > 1 {
                 tracing::info!(term, "worker {worker} is the Raft leader");
             }
+        }
+
+        // A worker that has returned gets its lease, or its new group, before the next run begins.
+        if context.log.state().phase == Phase::Join {
+            context.leases_may_move.notify_one();
+            context.greeted.notify_one();
         }
 
         let positions = Some((metrics.last_applied, metrics.snapshot));

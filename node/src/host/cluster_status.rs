@@ -55,7 +55,7 @@ pub(crate) fn shortages(group: &Group) -> Vec<Notice> {
 fn outcome_text(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Finished => "all input was read".to_owned(),
-        Outcome::Stopped(StopReason::Shutdown) => "a worker shut down".to_owned(),
+        Outcome::Stopped(StopReason::Shutdown) => "a worker shut down or returned".to_owned(),
         Outcome::Stopped(StopReason::Order(id)) => format!("stopped by request {id}"),
         Outcome::Aborted { worker, cause } => format!("worker {worker} {cause}"),
         Outcome::Mismatch(how) => how.clone(),

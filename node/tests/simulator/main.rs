@@ -79,6 +79,7 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("rescales", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Rescale(_)])),
     ("restored savepoints", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Savepoint(_)])),
     ("resumed starts", |s| s.platform == Platform::Local && s.faults == [Fault::Kill]),
+    ("returns at a checkpoint", |s| s.faults == [Fault::Eviction] && s.layout.has_copies() && s.layout.processes() > 2),
     ("rows behind a late checkpoint", |s| s.faults == [Fault::UnreachableBucket] && s.layout.processes() > 1),
     ("slow requests", |s| s.faults == [Fault::SlowBucket]),
     ("spills", |s| s.platform == Platform::Local && s.workload.has("texts")),

@@ -29,6 +29,8 @@ pub enum Promise {
     Termination,
     /// Slow checkpoints don't keep a job from reading.
     Throughput,
+    /// An eviction and a worker's return switch at a checkpoint, so no input is read again.
+    PlannedMoves,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -84,7 +84,7 @@ impl Runner<'_> {
 
             // The job goes on without this worker until it has loaded its state.
             if self.wait_for_repair(group, events)? {
-                let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
+                let loading = spawn(scope, "preload", || preload::load_own(member, &self.options))?;
                 while !loading.is_finished() {
                     events.idle();
                     group.ends_preloads.store(self.stop.is_requested(), Ordering::Relaxed);
@@ -105,7 +105,7 @@ impl Runner<'_> {
                 None => Some(StorageProbe::of_volume(failover.work.join(PROBE_FILE))),
             };
             if let Some(probe) = failover.filter(|_| group.workers >= WORKERS_MIN).and_then(probe) {
-                spawn(scope, "self-check", move || self_check::run(group, probe, &end))?;
+                spawn(scope, "self-check", move || self_check::run(group, probe, self.stop, &end))?;
                 spawn(scope, "preload", move || preload::run(member, &self.options, &loading_end))?;
             }
 

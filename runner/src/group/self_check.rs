@@ -13,6 +13,7 @@ use tiderace_protocol::Phase;
 use tiderace_runtime::runtime::remote::StorageProbe;
 
 use super::{Group, standby_for};
+use crate::StopSignal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many checks are made within a failover timeout.
@@ -81,7 +82,7 @@ impl Check {
 }
 
 /// Keeps this worker's health current until the sender of `end` is dropped.
-pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
+pub(super) fn run(group: &Group, probe: StorageProbe, stop: &StopSignal, end: &Receiver<()>) {
     let probe = Arc::new(probe);
     let timeout = group.node().fault_timeout();
     let mut checks =
@@ -112,6 +113,10 @@ pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
         health.waits_for_connector =
             is_late && job.is_some_and(|job| job.connectors().iter().any(|(.., status)| status.waits_for.is_some()));
         group.node().set_health(health);
+
+        if stop.is_requested() {
+            group.announce_drain();
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The connector `topic`: a partitioned log like Kafka's, whose records arrive over time and are deleted once confirmed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use arrow::array::{ArrayRef, BinaryViewArray, Int64Array, RecordBatch, StringArray};
@@ -84,6 +84,9 @@ struct Topic {
     ends_us: u64,
     /// One more than the highest index that was read.
     read_before: usize,
+    /// How many records were read, with repetitions, and which.
+    reads: usize,
+    read: BTreeSet<usize>,
     /// By partition.
     deleted_before: Vec<usize>,
     reading: Reading,
@@ -95,6 +98,8 @@ pub fn create(table: &str, records: Vec<SourceRecord>, reading: Reading) {
         arrivals_us: Vec::new(),
         ends_us: NEVER,
         read_before: 0,
+        reads: 0,
+        read: BTreeSet::new(),
         deleted_before: vec![0; reading.partitions],
         reading,
     };
@@ -116,6 +121,11 @@ pub fn produce(percent: usize, duration_us: u64) {
 /// Whether the newest record that has been produced for `table` was read.
 pub fn is_newest_read(table: &str) -> bool {
     with_topic(table, |topic| topic.read_before >= topic.arrivals_us.len())
+}
+
+/// How often a record of `table` was read again.
+pub fn repeated_reads(table: &str) -> usize {
+    with_topic(table, |topic| topic.reads - topic.read.len())
 }
 
 fn with_topic<T>(table: &str, access: impl FnOnce(&mut Topic) -> T) -> T {
@@ -217,6 +227,8 @@ impl SourceReader for Reader {
 
             let taken = (*next..).step_by(reading.partitions).take_while(has_arrived).take(rows_max);
             let records: Vec<SourceRecord> = taken.map(|index| topic.records[index]).collect();
+            topic.reads += records.len();
+            topic.read.extend((*next..).step_by(reading.partitions).take(records.len()));
             *next += records.len() * reading.partitions;
             topic.read_before = topic.read_before.max(*next + 1 - reading.partitions);
 

@@ -41,6 +41,7 @@ trait Changes {
 struct Scenario<S> {
     random: Random,
     has_bucket: bool,
+    has_one_fault: bool,
     workload: Workload,
     deployment: Deployment,
     supervisor: S,
@@ -139,8 +140,8 @@ fn draw_deployment(script: &mut Script) -> Deployment {
 }
 
 impl<S: Supervisor> Scenario<S> {
-    fn new(Script { has_bucket, workload, random, .. }: Script, deployment: Deployment, supervisor: S) -> Self {
-        Self { random, has_bucket, workload, deployment, supervisor, percent: 0 }
+    fn new(Script { has_bucket, workload, faults, random, .. }: Script, deployment: Deployment, supervisor: S) -> Self {
+        Self { random, has_bucket, has_one_fault: faults.len() == 1, workload, deployment, supervisor, percent: 0 }
     }
 
     /// Launches the job, and injects the faults one after another.

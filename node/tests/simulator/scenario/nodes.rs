@@ -20,6 +20,8 @@ const JOINING_EFFECTS_MAX: u64 = 30;
 const TIGHT_PERCENT: u64 = 110;
 /// Long enough for the survivors to begin new copies, µs.
 const REPAIR_US: u64 = 2_000_000;
+/// How long records keep arriving while a worker leaves or returns, µs.
+const MOVE_US: u64 = 2_000_000;
 
 impl Changes for Scenario<Cluster> {
     fn change(&mut self, fault: Fault) {
@@ -127,9 +129,44 @@ impl Scenario<Cluster> {
 
     fn evict(&mut self) {
         let victim = self.random.index(self.deployment.layout.processes());
-        self.supervisor.terminate(victim);
-        self.expect("a node to exit", |cluster| !cluster.is_terminating(victim));
+        if self.has_one_fault && self.deployment.has_failover() && self.deployment.layout.processes() > 2 {
+            self.evict_and_return(victim);
+        } else {
+            self.supervisor.terminate(victim);
+            self.expect("a node to exit", |cluster| !cluster.is_terminating(victim));
+        }
         trace::count("evictions");
+    }
+
+    /// Nothing else may end a run meanwhile.
+    fn evict_and_return(&mut self, victim: usize) {
+        self.expect_rows("before an eviction");
+        let table = self.workload.main_table();
+        let repeated = source::repeated_reads(table);
+
+        self.produce_during_a_move();
+        self.supervisor.hosts().lost = Some(victim);
+        self.supervisor.terminate(victim);
+        self.expect("a takeover", |cluster| !cluster.is_terminating(victim) && cluster.standby_of(victim).is_some());
+        self.expect_rows("after an eviction");
+
+        if self.random.one_in(3) {
+            self.lose_volume(victim);
+        }
+        self.produce_during_a_move();
+        self.supervisor.hosts().lost = None;
+        self.expect("a worker to get its work back", |cluster| cluster.is_at_home(victim));
+        self.expect_rows("after a worker's return");
+
+        match source::repeated_reads(table) - repeated {
+            0 => trace::count("returns at a checkpoint"),
+            records => trace::violation(Promise::PlannedMoves, format!("{records} records were read again")),
+        }
+    }
+
+    fn produce_during_a_move(&mut self) {
+        self.percent = (self.percent + 20).min(99);
+        source::produce(self.percent, MOVE_US);
     }
 
     fn swap_addresses(&mut self) {
