@@ -88,6 +88,10 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("takeovers from copies", |s| s.faults == [Fault::LostHost] && !s.has_bucket),
     ("tight volumes", |s| s.faults == [Fault::TightVolumes]),
     ("torn files", |s| s.faults == [Fault::PowerLoss]),
+    ("vnodes freed later", |s| {
+        let grows = matches!(s.faults[..], [Fault::RescaleInPlace(workers)] if workers > s.layout.processes());
+        grows && s.layout.processes() > 1 && s.layout.max_parallelism.is_power_of_two()
+    }),
     ("waits for a target", |s| s.faults == [Fault::TargetOutage]),
     ("wrong clocks", |s| matches!(s.faults[..], [Fault::WrongClock(_)])),
     ("zombies", |s| s.faults == [Fault::Isolation]),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tiderace_base::sync::lock;
 use tiderace_protocol::{CorePart, Ending};
 use tiderace_storage::{
-    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, Part, Shard,
+    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, Part, Shard, TableId,
     open_checkpoint_device, read_checkpoint,
 };
 
@@ -21,6 +21,7 @@ use super::{Coordinator, KEPT, NodeState, Share, Start, StartNode, columns};
 use crate::checkpoint::core_state::CoreState;
 use crate::control::{Control, IoThread};
 use crate::error::{Code, Diagnostic, Result};
+use crate::graph::Graph;
 use crate::ids::{CoreId, Epoch};
 use crate::spill::store_failed;
 
@@ -92,6 +93,7 @@ pub(crate) struct CoreCheckpoints {
     blocks: Vec<CapturedBlock>,
     /// Sent to the writer once the capture ends.
     cut: Option<Box<Cut>>,
+    has_cut: bool,
     has_cut_last: bool,
 }
 
@@ -143,12 +145,14 @@ pub(crate) fn restore_tables(
     complete_note(folder, tables, note, restored.map_err(|e| tables_failed(folder, &e))?)
 }
 
-/// Loads the vnodes that a core keeps in a rescale, out of `vnodes`, and returns the others.
+/// Loads the vnodes that a core keeps in a rescale, out of `vnodes`, and returns the others. If they are loaded already, their
+/// records are only hidden in the tables that `may_hide` accepts.
 fn restore_kept(
     folder: &Path,
     checkpoints: &mut Checkpoints<impl Device>,
     kept: &Share,
     vnodes: u32,
+    may_hide: &dyn Fn(TableId) -> bool,
     state: &mut CoreState,
 ) -> Result<Vec<u32>> {
     let tables = checkpoints.load(kept.version).map_err(|e| tables_failed(folder, &e))?;
@@ -168,8 +172,11 @@ fn restore_kept(
             shard.drop_ordered();
         }
         let is_dropped = Vec::from_iter((0..vnodes).map(|vnode| !has_vnode(vnode)));
-        let removed = shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
-        removed.map_err(|error| tables_failed(folder, &error.into()))?;
+        let hidden = shard.hide_chosen(&is_dropped, may_hide, &mut |table, key| !has_record(table, None, key));
+        let records = hidden.map_err(|error| tables_failed(folder, &error.into()))?;
+        if records > 0 {
+            tracing::info!(core = kept.core, records, "the vnodes that have left will be freed while rows flow");
+        }
     }
 
     if reads_ordered {
@@ -224,6 +231,7 @@ impl CoreFolder {
     pub(crate) fn open(
         coordinator: &Arc<Coordinator>,
         control: &Control,
+        graph: &Graph,
         core: CoreId,
         state: &mut CoreState,
     ) -> Result<(Self, Option<Restored>)> {
@@ -251,9 +259,10 @@ impl CoreFolder {
         }
 
         if let Some((_, mut note)) = found {
-            if directory.moves().is_some() {
+            if let Some(moves) = directory.moves() {
                 if let Some(kept) = kept {
-                    dropped = restore_kept(&folder, &mut checkpoints, kept, vnodes, state)?;
+                    let may_hide = |table| moves.is_done_with_others(graph, core, table);
+                    dropped = restore_kept(&folder, &mut checkpoints, kept, vnodes, &may_hide, state)?;
                     version = kept.version;
                     is_base = true;
                 }
@@ -325,6 +334,7 @@ impl CoreFolder {
             sliced_at: Instant::now(),
             blocks: Vec::new(),
             cut: None,
+            has_cut: false,
             has_cut_last: false,
         })
     }
@@ -395,6 +405,12 @@ impl CoreCheckpoints {
         self.has_cut_last && !self.is_capturing()
     }
 
+    /// Whether the core has time to free the vnodes that a rescale has taken. Output waits for the first capture, and a stop for
+    /// the last.
+    pub(crate) fn may_free_vnodes(&self) -> bool {
+        self.has_cut && !self.has_cut_last && !self.is_capturing()
+    }
+
     /// The version of the next checkpoint.
     pub(crate) fn version(&self) -> u64 {
         self.version
@@ -416,6 +432,7 @@ impl CoreCheckpoints {
         self.waiting.push_back(ToWriter::Begin(self.version, kind));
 
         self.cut = Some(Box::new(Cut { note, time_us, ending, state_bytes }));
+        self.has_cut = true;
         self.has_cut_last = ending.is_some();
         self.base = Some(self.version);
         self.version += 1;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_storage::{TableId, vnode_of};
 
 use super::{NodeNote, Start};
+use crate::graph::{Graph, Route};
 use crate::ids::CoreId;
 use crate::state::{TableIds, TableKind, TableSpec, Timers, hash_of_prefix};
 
@@ -71,6 +72,18 @@ impl Moves {
     /// The folder for a core's import with this index.
     pub(crate) fn folder(volume: &Path, core: CoreId, index: usize) -> PathBuf {
         Start::folder(volume).join(format!("import-{core}-{index}"))
+    }
+
+    /// Whether `core` can never use a key of a vnode that it doesn't keep in this stored table, so that such records may be freed
+    /// later. That holds if rows reach the table's node by key, the table isn't the core's own, and nothing is imported into it.
+    pub(crate) fn is_done_with_others(&self, graph: &Graph, core: CoreId, table: TableId) -> bool {
+        let Some(CoreMoves { kept: Some(kept), imports }) = self.cores.get(&core.0) else { return false };
+        let stored = TableIds::node_of(table).0 as usize;
+        let node = self.origins.iter().position(|origin| *origin == Some(stored)).and_then(|at| graph.nodes.get(at));
+
+        node.is_some_and(|node| node.inputs.iter().all(|input| matches!(input.route, Route::Hash(_))))
+            && kept.layouts.iter().all(|(ids, _)| !ids.contains(&table.0))
+            && imports.iter().all(|share| share.prefixes.is_empty() || !share.nodes.contains(&stored))
     }
 
     /// Each import of the volume, with its folder.

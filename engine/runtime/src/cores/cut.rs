@@ -27,6 +27,10 @@ impl Core {
         cut.map(|()| is_due | more | has_moved)
     }
 
+    pub(super) fn may_free_vnodes(&self) -> bool {
+        self.checkpoints.as_ref().is_some_and(CoreCheckpoints::may_free_vnodes)
+    }
+
     fn is_cut_due(&mut self, checkpoints: &CoreCheckpoints) -> bool {
         if checkpoints.has_cut_last() {
             return false;

@@ -288,6 +288,7 @@ impl Core {
         worked |= self.learn_of_early_epoch();
         worked |= self.advance_checkpoint()?;
         worked = worked || self.end_idle_epoch(now_us);
+        worked |= self.may_free_vnodes() && self.state.shard.free_hidden();
 
         if self.marks_completed || now_us - self.published_us >= PUBLISH_US_MAX {
             self.publish(now_us);
@@ -306,6 +307,7 @@ impl Core {
     fn is_loading(&self) -> bool {
         self.nodes.iter().any(|node| node.waits_since_us.is_some() && !node.stage.is_woken())
             || self.state.shard.is_capture_waiting()
+            || self.state.shard.is_freeing_waiting() && self.may_free_vnodes()
     }
 
     fn has_ended(&mut self) -> bool {

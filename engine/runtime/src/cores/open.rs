@@ -74,7 +74,7 @@ impl LoadedCore {
     pub fn load(plan: &CorePlan, id: CoreId, warm: Option<WarmCore>) -> Result<Self> {
         let mut state =
             warm.map_or_else(|| CoreState::open(&plan.options, id), |warm| CoreState::open_warm(&plan.options, warm))?;
-        let open = |coordinator| CoreFolder::open(coordinator, &plan.control, id, &mut state);
+        let open = |coordinator| CoreFolder::open(coordinator, &plan.control, &plan.graph, id, &mut state);
         let (folder, restored) = plan.checkpoints.as_ref().map(open).transpose()?.unzip();
         let (operators, catalog) = make_operators(&plan.graph, id)?;
 

@@ -8,6 +8,10 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::trace;
 
+/// Parts of messages that show a path which seeds must reach, and the names under which they are counted.
+const COUNTED: [(&str, &str); 2] =
+    [("will be freed while rows flow", "vnodes freed later"), ("to catch up, as it will take over", "waits for a standby")];
+
 pub fn start() {
     tracing::subscriber::set_global_default(ToTrace).unwrap();
 }
@@ -26,6 +30,10 @@ impl Subscriber for ToTrace {
             name => write!(line, " {name}={value:?}").unwrap(),
         });
         trace::note(format_args!("{line}"));
+
+        for (_, name) in COUNTED.iter().filter(|(part, _)| line.contains(part)) {
+            trace::count(name);
+        }
     }
 
     fn new_span(&self, _span: &Attributes<'_>) -> Id {

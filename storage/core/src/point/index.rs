@@ -13,6 +13,7 @@
 //! and memory comes in segments of at most 2 MiB, so no operation pauses for the size of the table.
 
 use super::TableLayout;
+use super::prefixes::Prefixes;
 use crate::bugs::{self, Bug};
 use crate::raw::{Buffer, matching_tags};
 
@@ -36,6 +37,8 @@ const TAG_LOW_BITS: u32 = 8;
 const GROW_LOAD_FACTOR: usize = 5;
 /// Buckets split for each insert while the index grows, and merged for each removal while it shrinks.
 const STEPS: usize = 2;
+/// An index in memory counts its prefixes from this length on. A smaller one is quickly counted on demand.
+pub(super) const COUNTED_LEN_MIN: usize = 4096;
 
 type Bucket = [u8; BUCKET_BYTES];
 const EMPTY: Bucket = [0; BUCKET_BYTES];
@@ -247,6 +250,8 @@ pub(super) struct Index {
     /// The upper bits of `tag_mask`.
     upper_mask: u16,
     len: usize,
+    /// An index that begins large has them from its first entry on, as its records may be on a device later.
+    pub(super) prefixes: Option<Box<Prefixes>>,
 }
 
 impl Index {
@@ -268,6 +273,7 @@ impl Index {
             tag_mask,
             upper_mask: (tag_mask >> TAG_LOW_BITS) as u16,
             len: 0,
+            prefixes: None,
         }
     }
 
@@ -279,7 +285,40 @@ impl Index {
     /// Memory held.
     #[inline(always)]
     pub(super) fn allocated_bytes(&self) -> usize {
-        self.buckets.allocated_bytes + self.overflow.allocated_bytes
+        self.buckets.allocated_bytes + self.overflow.allocated_bytes + usize::from(self.prefixes.is_some()) * size_of::<Prefixes>()
+    }
+
+    /// How many of the entries are hidden.
+    #[inline(always)]
+    pub(super) fn hidden_len(&self) -> usize {
+        self.prefixes.as_ref().map_or(0, |prefixes| prefixes.hidden_len())
+    }
+
+    /// Whether the entries with this hash are hidden.
+    #[inline(always)]
+    pub(super) fn hides(&self, hash: u64) -> bool {
+        self.prefixes.as_ref().is_some_and(|prefixes| prefixes.hides(hash))
+    }
+
+    /// The addresses of all entries, in no order.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = u64> {
+        let chain = move |id| {
+            std::iter::successors(Some(self.buckets.get(id)), move |bucket| {
+                link(bucket).checked_sub(1).map(|next| self.overflow.get(next as usize))
+            })
+        };
+        (0..self.buckets.len).flat_map(chain).flat_map(words).map(|word| word & ADDRESS_MASK)
+    }
+
+    /// Makes the first buckets.
+    #[cold]
+    fn begin(&mut self) {
+        while self.buckets.len < 1 << self.first_bits {
+            self.buckets.push();
+        }
+        if self.first_bits >= TAG_SHIFT {
+            self.prefixes.get_or_insert_with(|| Prefixes::of(std::iter::empty()));
+        }
     }
 
     #[inline(always)]
@@ -372,13 +411,16 @@ impl Index {
     /// Adds a new address. `hash_of` returns the hash of any address in the index, `prefetch` prefetches its record.
     pub(super) fn insert(&mut self, hash: u64, address: u64, hash_of: impl Fn(u64) -> u64, prefetch: impl Fn(u64)) {
         debug_assert!(address != 0 && address <= ADDRESS_MASK, "address {address}");
-        while self.buckets.len < 1 << self.first_bits {
-            self.buckets.push();
+        if self.buckets.len == 0 {
+            self.begin();
         }
 
         let word = self.tagged(hash) | address;
         self.put_word(self.bucket_of(hash), word);
         self.len += 1;
+        if let Some(prefixes) = &mut self.prefixes {
+            prefixes.add(hash);
+        }
 
         if self.grows_at(self.len) {
             for _ in 0..STEPS {
@@ -553,7 +595,10 @@ impl Index {
         let overflow_free = if self.overflow_free == 0 { insertions } else { insertions.saturating_sub(1) };
         let first = if self.buckets.len < 1 << self.first_bits { 1 << self.first_bits } else { 0 };
         let splits = if first > 0 || self.grows_at(self.len + insertions) { STEPS * insertions } else { 0 };
-        self.buckets.room_for(splits + first) + self.overflow.room_for(insertions + splits + overflow_free)
+        let begins_large = first > 0 && self.first_bits >= TAG_SHIFT;
+        let begins_counting = begins_large || (self.len + 1..=self.len + insertions).contains(&COUNTED_LEN_MIN);
+        let prefixes = if begins_counting && self.prefixes.is_none() { size_of::<Prefixes>() } else { 0 };
+        self.buckets.room_for(splits + first) + self.overflow.room_for(insertions + splits + overflow_free) + prefixes
     }
 
     /// Removes an address; returns whether it existed.
@@ -561,6 +606,10 @@ impl Index {
         let found = self.with_word(hash, address, |word| *word = 0);
         if found {
             self.len -= 1;
+            if let Some(prefixes) = &mut self.prefixes {
+                prefixes.remove(hash);
+            }
+
             for _ in 0..STEPS {
                 if self.buckets.len > 1 << self.first_bits && self.len < self.buckets.len {
                     self.merge_one();
@@ -619,6 +668,7 @@ impl Index {
             tag_mask: self.tag_mask,
             upper_mask: self.upper_mask,
             len: 0,
+            prefixes: self.prefixes.as_ref().and_then(|prefixes| prefixes.emptied()),
         }
     }
 

@@ -556,7 +556,12 @@ impl Log {
         if self.touch != 0 {
             self.note_removal(address);
         }
+        self.free_untracked(address);
+    }
 
+    /// Like [`free`](Self::free), for a record that no capture or rollback needs.
+    #[inline]
+    pub(super) fn free_untracked(&mut self, address: u64) {
         let size = self.lengths(address).size();
         let (page_no, _) = self.split(address);
         if self.is_sealed(address) {
@@ -856,14 +861,15 @@ impl Log {
     // === enumeration
 
     /// Appends up to `max` addresses of live records after `cursor` (0 at first); returns the next cursor, or `None` at the end.
-    /// Skips pages from `end_number` on. `now_at` returns where a sealed record is now, by its hash and address, if it is live.
-    /// `found` gets the address on the page, and the present one. The scan pauses at an evicted page for which `load` is false.
+    /// Skips pages from `end_number` on. `now_at` returns where a record is now, by its hash, its address and whether it is
+    /// sealed, unless it is to be skipped. `found` gets the address on the page, and the present one. The scan pauses at an evicted
+    /// page for which `load` is false.
     pub(super) fn scan(
         &self,
         cursor: u64,
         end_number: u64,
         max: usize,
-        now_at: impl Fn(u64, u64) -> Option<u64>,
+        now_at: impl Fn(u64, u64, bool) -> Option<u64>,
         mut load: impl FnMut(usize) -> bool,
         mut found: impl FnMut(u64, u64),
     ) -> Option<u64> {
@@ -885,12 +891,11 @@ impl Log {
 
                     let lengths = Lengths(Self::word(bytes, offset));
                     let address = self.address(page_no, offset);
-                    if lengths.is(LIVE) {
-                        let now = if sealed { now_at(Self::word(bytes, offset + 8), address) } else { Some(address) };
-                        if let Some(now) = now {
-                            found(address, now);
-                            left -= 1;
-                        }
+                    if lengths.is(LIVE)
+                        && let Some(now) = now_at(Self::word(bytes, offset + 8), address, sealed)
+                    {
+                        found(address, now);
+                        left -= 1;
                     }
 
                     self.prefetch_walk(page_no, offset, lengths.size());

@@ -3,6 +3,7 @@
 mod capture;
 mod cold;
 mod expiry;
+mod hidden;
 mod index;
 mod log;
 mod merging;
@@ -11,6 +12,7 @@ mod page_capture;
 mod page_rollback;
 mod pending;
 mod pieces;
+mod prefixes;
 mod rollback;
 mod scan;
 
@@ -26,12 +28,14 @@ pub(crate) use capture::{Captured, read_removals};
 pub(crate) use cold::PageImage;
 pub use expiry::{ExpiringTable, TimeToLive};
 pub(crate) use expiry::{STAMP_BYTES, SWEEP_RECORDS_PER_TURN};
-use index::{Index, SELF_SUFFICIENT_BITS};
+use index::{COUNTED_LEN_MIN, Index, SELF_SUFFICIENT_BITS};
 use log::{CommonLayout, HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, VALUE_BYTES_MAX};
 pub(crate) use merging::MemoryUse;
 pub(crate) use page::{PageRecord, read_page};
 pub(crate) use page_rollback::PageUndo;
 pub(crate) use pending::{Located, PageRead};
+use prefixes::Prefixes;
+pub use prefixes::{HASH_PREFIXES, prefix_of};
 
 /// How many keys ahead a batch call prefetches buckets, and records.
 const BUCKETS_AHEAD: usize = 24;
@@ -149,6 +153,8 @@ pub struct PointTable {
     record_copy: Vec<u8>,
     /// The content before a `clear`, which a capture needs, until the shard takes it.
     former: Option<Box<Self>>,
+    /// The table had [hidden] records at the last cut.
+    capture_meets_hidden: bool,
 }
 
 /// Longest buffer that is kept.
@@ -169,6 +175,7 @@ impl PointTable {
             expiry: None,
             record_copy: Vec::new(),
             former: None,
+            capture_meets_hidden: false,
         };
         table.settle();
         table
@@ -218,6 +225,21 @@ impl PointTable {
     fn index_new(&mut self, hash: u64, address: u64) {
         let log = &self.log;
         self.index.insert(hash, address, |at| log.hash_or_read(at), |at| log.prefetch(at));
+        if self.index.len() == COUNTED_LEN_MIN && self.log.cold.is_none() {
+            self.count_prefixes();
+        }
+    }
+
+    /// Has the index count its prefixes from now on.
+    #[cold]
+    fn count_prefixes(&mut self) -> &mut Prefixes {
+        let prefixes = self.index.prefixes.take().unwrap_or_else(|| self.counted_prefixes());
+        self.index.prefixes.insert(prefixes)
+    }
+
+    /// Reads the hash of every record.
+    fn counted_prefixes(&self) -> Box<Prefixes> {
+        Prefixes::of(self.index.addresses().map(|at| self.log.hash_or_read(at)))
     }
 
     /// Removes a record. `older`: whether sealed pages may hold older records of the key.
@@ -356,6 +378,7 @@ impl PointTable {
 
     /// Finds each key, or inserts it with a zeroed value; one entry per key, in order. Equal keys get the same record.
     pub fn entries(&mut self, keys: &KeyBatch<'_>, out: &mut Vec<Entry>) {
+        debug_assert!(keys.hashes.iter().all(|hash| !self.index.hides(*hash)), "a hidden key is used");
         out.reserve(keys.len());
         let mut likely = self.prefetch_first(keys);
         for i in 0..keys.len() {
@@ -376,6 +399,7 @@ impl PointTable {
 
     /// Finds each key.
     pub fn find(&self, keys: &KeyBatch<'_>, out: &mut Vec<Option<RecordRef>>) {
+        debug_assert!(keys.hashes.iter().all(|hash| !self.index.hides(*hash)), "a hidden key is used");
         out.reserve(keys.len());
         let mut likely = self.prefetch_first(keys);
         for i in 0..keys.len() {
@@ -422,6 +446,7 @@ impl PointTable {
     /// Sets the value of `key`, of any length; the record may move.
     #[inline]
     pub fn put(&mut self, hash: u64, key: &[u8], value: &[u8]) -> RecordRef {
+        debug_assert!(!self.index.hides(hash), "a hidden key is used");
         if value.len() == self.value_width
             && let Ok(eight) = <[u8; 8]>::try_from(key)
             && let Some(first) = self.index.first(hash)
@@ -494,6 +519,7 @@ impl PointTable {
     #[must_use]
     #[inline]
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
+        debug_assert!(!self.index.hides(hash), "a hidden key is used");
         if let Ok(eight) = <[u8; 8]>::try_from(key)
             && let Some(first) = self.index.first(hash)
             && let Some(value) = self.log.usual_value(first, u64::from_ne_bytes(eight), &self.usual)
@@ -520,6 +546,7 @@ impl PointTable {
     /// is new. Like [`entries`](Self::entries) for one key.
     #[inline]
     pub fn change<T>(&mut self, hash: u64, key: &[u8], f: impl FnOnce(&mut [u8], bool) -> T) -> T {
+        debug_assert!(!self.index.hides(hash), "a hidden key is used");
         let usual = match (<[u8; 8]>::try_from(key), self.index.first(hash)) {
             (Ok(eight), Some(first)) => self.log.usual_value_in_place(first, u64::from_ne_bytes(eight), &self.usual),
             _ => None,
@@ -602,6 +629,7 @@ impl PointTable {
 
     /// Begins a capture of the table, or of its changes since the last cut. Returns whether it is the whole table.
     pub(crate) fn begin_capture(&mut self, wants_whole: bool) -> bool {
+        self.capture_meets_hidden = self.hidden_len() > 0;
         let is_whole = match self.log.cold {
             Some(_) => self.log.begin_capture_of_pages(wants_whole),
             None => self.log.begin_capture_of_records(wants_whole),
@@ -625,10 +653,16 @@ impl PointTable {
     }
 
     /// Passes about `bytes` more of the capture to `f`; returns whether there is more.
-    pub(crate) fn capture_slice(&mut self, bytes: &mut usize, reads: &mut ReadAhead, f: impl FnMut(Captured<'_>)) -> bool {
+    pub(crate) fn capture_slice(&mut self, bytes: &mut usize, reads: &mut ReadAhead, mut f: impl FnMut(Captured<'_>)) -> bool {
+        let hidden = self.index.prefixes.as_deref().filter(|_| self.capture_meets_hidden);
+        let pass = |captured: Captured<'_>| match (captured, hidden) {
+            (Captured::Records(records), Some(hidden)) => hidden::visible_runs(records, hidden, |run| f(Captured::Records(run))),
+            _ => f(captured),
+        };
+
         let more = match self.log.cold {
-            Some(_) => self.log.capture_pages(&self.index, bytes, reads, f),
-            None => self.log.capture_slice(bytes, f),
+            Some(_) => self.log.capture_pages(&self.index, bytes, reads, pass),
+            None => self.log.capture_slice(bytes, pass),
         };
         self.settle();
         more
@@ -669,13 +703,13 @@ impl PointTable {
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.index.len()
+        self.index.len() - self.hidden_len()
     }
 
     /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.index.len() == 0
+        self.len() == 0
     }
 
     /// The memory the table holds, with its index.

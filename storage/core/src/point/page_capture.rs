@@ -336,6 +336,7 @@ impl PointTable {
             expiry: self.expiry,
             record_copy: Vec::new(),
             former: None,
+            capture_meets_hidden: false,
         };
         self.former = Some(Box::new(std::mem::replace(self, emptied)));
         self.settle();

@@ -56,8 +56,12 @@ impl PointTable {
             (true, _) => self.scan_ends.borrow().iter().find(|(n, _)| *n == number).map_or(0, |(_, end)| *end),
         };
 
-        let now_at = |hash, at| {
-            if self.index.contains(hash, at) {
+        let has_hidden = self.hidden_len() > 0;
+        let now_at = |hash, at, is_sealed: bool| {
+            if has_hidden && self.index.hides(hash) {
+                return None;
+            }
+            if !is_sealed || self.index.contains(hash, at) {
                 return Some(at);
             }
             // The record may have been copied since the scan began; then the copy is past the scan's end, and is returned here.
@@ -90,7 +94,7 @@ impl PointTable {
 
     /// How many records of the average size fit in `bytes`; at least one.
     pub(crate) fn records_within(&self, bytes: usize) -> usize {
-        (bytes / (self.log.total_live_bytes() / self.len().max(1)).max(1)).max(1)
+        (bytes / (self.log.total_live_bytes() / self.index.len().max(1)).max(1)).max(1)
     }
 
     pub(crate) fn is_scanned(&self) -> bool {

@@ -5,6 +5,7 @@ mod cached_reads;
 mod capture;
 mod checkpoint;
 mod compact;
+mod hidden;
 pub(crate) mod manifest;
 mod memory;
 mod pending;
@@ -33,6 +34,7 @@ pub use capture::{CaptureKind, CapturedBlock};
 use checkpoint::Durable;
 pub use checkpoint::{OpenAt, Recovered};
 use compact::Compaction;
+use hidden::Freeing;
 pub use memory::{BudgetShortfall, NoRoom};
 use pending::Pending;
 pub use pending::{Answer, Operation, Residency, Submitted, Ticket};
@@ -67,6 +69,8 @@ pub struct Shard {
     compaction: Option<Compaction>,
     durable: Option<Durable>,
     captures: RecordCaptures,
+    /// Set while point tables may have hidden records.
+    freeing: Option<Freeing>,
     /// Dropped tables, whose memory is freed page by page.
     retired: VecDeque<PointTable>,
     pressure: PressureGauge,
@@ -118,6 +122,7 @@ impl Shard {
             compaction: None,
             durable: None,
             captures: RecordCaptures::default(),
+            freeing: None,
             retired: VecDeque::new(),
             pressure: PressureGauge::default(),
             pages_limited_for: 0,

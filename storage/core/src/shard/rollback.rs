@@ -88,6 +88,7 @@ impl Shard {
         self.discard_pending();
         self.retired.clear();
         self.scans.clear();
+        self.freeing = None;
 
         let dropped = cut.and_then(|cut| {
             let mut point = HashSet::from_iter(captures.gone.into_iter().chain(cut.gone));
@@ -106,6 +107,9 @@ impl Shard {
             for (id, steps) in undos {
                 steps.into_iter().try_for_each(|undo| self.undo(id, undo)).ok()?;
             }
+
+            // Only now, as the old records may have included hidden ones.
+            self.end_hiding().ok()?;
 
             // The counts tell whether the dropped tables had any records at the cut.
             let missing = cut.ordered_records - self.ordered_records();

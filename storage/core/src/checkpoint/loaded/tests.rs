@@ -26,6 +26,8 @@ enum Change {
     Fetch(u64, Vec<u64>),
     Clear(u64),
     Drop(u64),
+    /// Frees the hidden records of so many pages.
+    Free(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -80,13 +82,16 @@ struct Owner {
     /// The last two.
     written: Vec<(Checkpoint, Content)>,
     changes: u8,
+    /// The vnodes that have left, and those of them that the next checkpoint must not build on.
+    left: Vec<u32>,
+    dropped: Vec<u32>,
 }
 
 impl Owner {
     /// With a checkpoint of `keys` in each table.
     fn new(shard: Shard, keys: std::ops::Range<u64>) -> Self {
         let checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
-        let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0 };
+        let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0, left: Vec::new(), dropped: Vec::new() };
         this.shard.keep_old_records(true);
         for table in 0..=FIRST_ORDERED {
             this.change(&Change::Put(table, keys.clone().collect(), 8));
@@ -97,6 +102,12 @@ impl Owner {
 
     fn change(&mut self, change: &Change) {
         self.changes = self.changes.wrapping_add(1);
+        let mut change = change.clone();
+        if let Change::Put(_, keys, _) | Change::Remove(_, keys) | Change::Fetch(_, keys) = &mut change {
+            keys.retain(|key| !self.left.contains(&vnode_of(hash(*key), VNODES)));
+        }
+
+        let change = &change;
         match *change {
             Change::Put(table, ref keys, bytes) => {
                 let value = vec![self.changes; bytes];
@@ -128,6 +139,12 @@ impl Owner {
             }
             Change::Clear(table) => self.shard.point(TableId(table), 8).clear(),
             Change::Drop(table) => self.shard.drop_table(TableId(table)),
+            Change::Free(pages) => {
+                for _ in 0..pages {
+                    self.shard.free_hidden();
+                    self.shard.make_room().unwrap();
+                }
+            }
         }
 
         if let Change::Clear(table) | Change::Drop(table) = change {
@@ -158,6 +175,9 @@ impl Owner {
 
         let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
+        for vnode in self.dropped.drain(..) {
+            writer.begin_part(Part::Vnode(vnode), CaptureKind::Whole);
+        }
         for block in &blocks {
             writer.push(block).unwrap();
         }
@@ -190,7 +210,38 @@ impl Owner {
         self.shard.keep_old_records(true);
         self.shard.go_on_from(last.version());
         self.checkpoints.forget_newer(last.version()).unwrap();
+        self.left.clear();
         bytes
+    }
+
+    /// Goes on from the last checkpoint without these vnodes, which table 0 frees at once. Returns how many records are hidden.
+    fn rescale(&mut self, left: &[u32]) -> u64 {
+        let shard = std::mem::replace(&mut self.shard, Shard::new(OPTIONS));
+        let (last, model) = self.written.last().unwrap().clone();
+        self.shard = self.update(LoadedShard::rolled_back(shard, last.clone())).0.into_shard();
+
+        let has_left = |key: u64| left.contains(&vnode_of(hash(key), VNODES));
+        let is_removed = Vec::from_iter((0..VNODES).map(|vnode| left.contains(&vnode)));
+        let mut has_ordered = |_: TableId, key: &[u8]| has_left(u64::from_be_bytes(key.try_into().unwrap()));
+        let hidden = self.shard.hide_chosen(&is_removed, &|table| table.0 > 0, &mut has_ordered).unwrap();
+        self.shard.keep_old_records(true);
+        self.shard.go_on_from(last.version());
+
+        self.model = model;
+        self.model.retain(|(_, key), _| !has_left(*key));
+        self.left = left.to_vec();
+        self.dropped = left.to_vec();
+        hidden
+    }
+
+    fn check(&mut self) {
+        assert_eq!(self.shard.records(), self.model.len() as u64);
+        assert!(content(&self.shard) == self.model);
+        self.shard.make_room().unwrap();
+    }
+
+    fn hidden_len(&self) -> usize {
+        self.shard.point_tables().iter().map(|(_, table)| table.hidden_len()).sum()
     }
 }
 
@@ -207,6 +258,7 @@ fn any_change() -> impl Strategy<Value = Change> {
         3 => (0..FIRST_ORDERED, keys()).prop_map(|(table, keys)| Change::Fetch(table, keys)),
         1 => (0..FIRST_ORDERED).prop_map(Change::Clear),
         1 => tables.prop_map(Change::Drop),
+        3 => (1_usize..20).prop_map(Change::Free),
     ]
 }
 
@@ -248,6 +300,74 @@ proptest! {
 
         owner.checkpoint(&[]);
         owner.update(LoadedShard::new(Shard::new(OPTIONS)));
+    }
+
+    #[test]
+    fn hidden_vnodes_are_in_no_count_scan_or_checkpoint_and_may_return_after_a_rollback(
+        left in prop::collection::vec(0..VNODES, 1..12),
+        steps in prop::collection::vec(any_step(), 1..20),
+        budget_kib in prop::option::of(96_usize..160),
+    ) {
+        let shard = || budget_kib.map_or_else(|| in_memory(TINY), |kib| with_device(TINY, kib << 10));
+        let mut owner = Owner::new(shard(), 980..1300);
+        owner.rescale(&left);
+        for step in steps {
+            // A core keeps no shard whose rescale has no checkpoint.
+            let is_committed = owner.dropped.is_empty();
+            match step {
+                TestStep::Change(change) => owner.change(&change),
+                TestStep::Checkpoint(meanwhile) => owner.checkpoint(&meanwhile),
+                TestStep::RollBack(drops_last) if is_committed => {
+                    _ = owner.roll_back(drops_last && owner.written[0].0.version() > 1);
+                    assert_eq!(owner.hidden_len(), 0);
+                }
+                TestStep::Interrupt(meanwhile) if is_committed => {
+                    owner.cut(&meanwhile);
+                    owner.roll_back(false);
+                }
+                TestStep::Confirm => owner.shard.confirm_cut(),
+                TestStep::KeepOldRecords(keeps) => owner.shard.keep_old_records(keeps),
+                TestStep::Follow if is_committed => _ = owner.update(LoadedShard::new(shard())),
+                TestStep::RollBack(_) | TestStep::Interrupt(_) | TestStep::Follow => {}
+            }
+            owner.check();
+        }
+
+        owner.checkpoint(&[]);
+        owner.update(LoadedShard::new(Shard::new(OPTIONS)));
+    }
+}
+
+#[test]
+fn vnodes_are_hidden_without_reading_a_page_and_freed_without_a_trace_in_checkpoints() {
+    for shard in [Shard::new(OPTIONS), with_device(TableLayout::for_device(), 3 << 20)] {
+        let mut owner = Owner::new(shard, 0..0);
+        owner.change(&Change::Put(1, (1000..41_000).collect(), 200));
+        owner.checkpoint(&[]);
+
+        let hidden = owner.rescale(&[3, 4, 5, 12]);
+        assert_eq!(hidden, 40_000 - owner.model.len() as u64);
+        assert!(hidden > 9000 && owner.shard.store_counts().pages_waited_for == 0);
+
+        // In memory, so many changes make a whole capture.
+        for value_bytes in [192, 200] {
+            owner.change(&Change::Put(1, (1000..41_000).collect(), value_bytes));
+        }
+        owner.checkpoint(&[Change::Free(1), Change::Put(1, (2000..3000).collect(), 200)]);
+        owner.update(LoadedShard::new(Shard::new(OPTIONS)));
+        owner.checkpoint(&[]);
+
+        assert!(owner.hidden_len() > 0);
+        while owner.shard.free_hidden() || owner.shard.is_freeing_waiting() {
+            owner.shard.make_room().unwrap();
+        }
+        assert_eq!(owner.hidden_len(), 0);
+        owner.check();
+
+        let (_, kind, mut blocks) = owner.cut(&[]);
+        while owner.shard.capture_slice(1 << 20, &mut blocks) {}
+        assert_eq!((kind, blocks.iter().map(CapturedBlock::bytes).sum::<usize>()), (CaptureKind::Changes, 0));
+        assert_eq!(owner.roll_back(false), 0);
     }
 }
 
