@@ -118,7 +118,9 @@ pub(crate) async fn assign_leases<F: Future>(
         if let Some(proposal) = next {
             match proposal.command {
                 Command::Stop(_) => tracing::info!("a worker has returned: stopping at a checkpoint to hand its work back"),
-                Command::Abort(_) => tracing::warn!("the last checkpoint before a worker's return takes too long: ending the run"),
+                Command::Abort(_) => {
+                    tracing::warn!("the last checkpoint before a worker's return takes too long: ending the run")
+                }
                 _ => {}
             }
 

@@ -75,7 +75,8 @@ impl HandBack {
             return if is_late { propose(Command::Abort(Cause::Moved(first as u16))) } else { Decision::Wait };
         }
 
-        let returned = Vec::from_iter(away.into_iter().filter(|worker| matches!(view.presences[*worker], Presence::Ready { .. })));
+        let returned =
+            Vec::from_iter(away.into_iter().filter(|worker| matches!(view.presences[*worker], Presence::Ready { .. })));
         if state.stop.is_some() || !view.are_holders_fit() || returned.is_empty() && !view.needs_new_group {
             self.warming_since = None;
             return Decision::Assign;
@@ -128,7 +129,14 @@ mod tests {
             state.started_us = Some(0);
 
             let leader = HandBack::new(TIMEOUT);
-            Self { state, presences: [READY; 3], warm_ups: Default::default(), needs_new_group: false, leader, now: Instant::now() }
+            Self {
+                state,
+                presences: [READY; 3],
+                warm_ups: Default::default(),
+                needs_new_group: false,
+                leader,
+                now: Instant::now(),
+            }
         }
 
         /// Lets `time` pass, and applies what the leader proposes then. Returns whether leases may move.

@@ -349,7 +349,8 @@ impl Group {
             return RunEnd::Stopped { interruption };
         }
 
-        let reason = interruption.unwrap_or_else(|| "the run has stopped at a checkpoint, as a worker leaves or returns".to_owned());
+        let reason =
+            interruption.unwrap_or_else(|| "the run has stopped at a checkpoint, as a worker leaves or returns".to_owned());
         if job.has_stuck_threads() {
             // The thread could still write, so the next run needs a new process.
             let message = format!("{reason}, and a source or sink of worker {} does not stop", self.ordinal);

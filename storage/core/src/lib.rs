@@ -50,6 +50,8 @@ pub use durable_names::{remove_file, replace_file};
 pub use log::{ITERATOR_NAME_BYTES_MAX, ITERATORS_MAX, Log, LogRecord, LogScan, OpenForReading, OwnedLog, ReadOnlyLog};
 pub use ordered::{OrderedRange, OrderedTable};
 pub use page_store::{StoreCounts, StoreError, StoreOptions};
+#[doc(hidden)]
+pub use point::HASH_PREFIXES;
 pub use point::{Entry, ExpiringTable, KeyBatch, PointTable, RecordRef, TableLayout, TimeToLive};
 pub use pressure::{
     MemoryReading, PressureGauge, PressureMetric, PressureOptions, PressureWorker, RELIEF_PERMILLE_MAX, read_memory,

@@ -10,6 +10,7 @@
 //! ```
 
 mod address;
+pub(crate) mod bulk_copy;
 mod consistency;
 pub(crate) mod edit;
 pub(crate) mod late_start;

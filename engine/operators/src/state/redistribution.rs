@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tiderace_storage::{Shard, TableId};
 
+use super::bulk_copy::BulkCopy;
 use super::scan::{has_table, make_room, scan_ordered, scan_point};
 use super::{TableKind, TableSpec, Tables, Timers};
 use crate::error::{Code, Diagnostic, Result};
@@ -91,15 +92,17 @@ impl<'a> Redistribution<'a> {
 
     /// Copies each record of a point table to the owner of its hash.
     pub(crate) fn deal_point(&mut self, from: &mut Shard, table: TableId) -> Result<()> {
-        scan_point(from, table, |from, records| {
-            let width = from.point(table, 0).value_width();
-            for (at, (hash, key, value)) in records.iter().enumerate() {
-                let core = self.owner(hash);
-                let to = self.parts[core].shard.point(table, width);
-                to.prefetch(&records.keys.hashes[at..]);
-                to.put(hash, key, value);
+        if !has_table(from, table) {
+            return Ok(());
+        }
+
+        let width = from.point(table, 0).value_width();
+        let mut copy = BulkCopy::new(from, table, self, width);
+        scan_point(from, table, |_, records| {
+            for (hash, key, value) in records.iter() {
+                copy.push(self.owner(hash), hash, key, value);
             }
-            self.make_room()
+            copy.flush(self, |_, _| Ok(table))
         })
     }
 

@@ -30,12 +30,12 @@ impl Records {
         (0..self.len()).map(|at| (self.keys.hashes[at], self.keys.key(at), self.values.row(at)))
     }
 
-    fn push(&mut self, hash: u64, key: &[u8], value: &[u8]) {
+    pub(super) fn push(&mut self, hash: u64, key: &[u8], value: &[u8]) {
         self.keys.push(key, hash);
         self.values.push(value);
     }
 
-    fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.keys.clear();
         self.values.clear();
     }

@@ -37,6 +37,8 @@ const TAG_LOW_BITS: u32 = 8;
 const GROW_LOAD_FACTOR: usize = 5;
 /// Buckets split for each insert while the index grows, and merged for each removal while it shrinks.
 const STEPS: usize = 2;
+/// Buckets that are split at a time to grow in advance.
+const SPLITS_AHEAD_MAX: usize = 4096;
 /// An index in memory counts its prefixes from this length on. A smaller one is quickly counted on demand.
 pub(super) const COUNTED_LEN_MIN: usize = 4096;
 
@@ -285,7 +287,9 @@ impl Index {
     /// Memory held.
     #[inline(always)]
     pub(super) fn allocated_bytes(&self) -> usize {
-        self.buckets.allocated_bytes + self.overflow.allocated_bytes + usize::from(self.prefixes.is_some()) * size_of::<Prefixes>()
+        self.buckets.allocated_bytes
+            + self.overflow.allocated_bytes
+            + usize::from(self.prefixes.is_some()) * size_of::<Prefixes>()
     }
 
     /// How many of the entries are hidden.
@@ -441,6 +445,17 @@ impl Index {
         while self.buckets.len > 0 && len > GROW_LOAD_FACTOR << self.level {
             self.split_one(&hash_of);
         }
+    }
+
+    /// Goes on with the doublings that insertions up to `len` entries would complete, and returns whether there are more.
+    pub(super) fn grow_towards(&mut self, len: usize, hash_of: impl Fn(u64) -> u64) -> bool {
+        for _ in 0..SPLITS_AHEAD_MAX {
+            if self.buckets.len == 0 || len < (GROW_LOAD_FACTOR << self.level) + self.half / STEPS {
+                return false;
+            }
+            self.split_one(&hash_of);
+        }
+        true
     }
 
     /// Whether the index splits buckets on an insertion that makes it this long.

@@ -1,5 +1,6 @@
 //! A hash table of key-value pairs, used for groups, windows and join sides.
 
+mod bulk;
 mod capture;
 mod cold;
 mod expiry;
@@ -34,8 +35,8 @@ pub(crate) use merging::MemoryUse;
 pub(crate) use page::{PageRecord, read_page};
 pub(crate) use page_rollback::PageUndo;
 pub(crate) use pending::{Located, PageRead};
+pub use prefixes::HASH_PREFIXES;
 use prefixes::Prefixes;
-pub use prefixes::{HASH_PREFIXES, prefix_of};
 
 /// How many keys ahead a batch call prefetches buckets, and records.
 const BUCKETS_AHEAD: usize = 24;

@@ -5,9 +5,8 @@
 pub const HASH_PREFIXES: usize = 256;
 
 /// The prefix of a hash.
-#[must_use]
 #[inline(always)]
-pub fn prefix_of(hash: u64) -> usize {
+pub(super) fn prefix_of(hash: u64) -> usize {
     (hash >> 56) as usize
 }
 
@@ -52,7 +51,8 @@ impl Prefixes {
     /// Replaces the hidden prefixes.
     pub(super) fn hide(&mut self, is_hidden: &[bool; HASH_PREFIXES]) {
         self.is_hidden = *is_hidden;
-        self.hidden_len = self.lens.iter().zip(is_hidden).filter(|(_, is_hidden)| **is_hidden).map(|(len, _)| *len as usize).sum();
+        self.hidden_len =
+            self.lens.iter().zip(is_hidden).filter(|(_, is_hidden)| **is_hidden).map(|(len, _)| *len as usize).sum();
     }
 
     #[inline(always)]

@@ -21,6 +21,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::key::Keys;
 use crate::state::Redistribution;
+use crate::state::bulk_copy::BulkCopy;
 use crate::state::redistribution::damaged;
 use crate::state::scan::{Records, scan_ordered, scan_point};
 
@@ -93,19 +94,16 @@ impl<'m> GroupMover<'m> {
         mut target: impl FnMut(usize, &mut Shard) -> Result<TableId>,
     ) -> Result<()> {
         let mut buffer = Keys::default();
+        let mut copy = BulkCopy::new(from, table, to, self.new.record_width());
         scan_point(from, table, |from, records| {
             let keys = Recode::keys(self.rekey, &records.keys, &mut buffer)?;
             for (at, (value, hash)) in records.values.iter().zip(&keys.hashes).enumerate() {
                 let core = to.owner(*hash);
-                let shard = &mut *to.parts[core].shard;
-                self.rewrite(value, *hash, core, from, shard)?;
-                let table = target(core, shard)?;
-                let groups = shard.point(table, self.new.record_width());
-                groups.prefetch(&keys.hashes[at..]);
-                groups.put(*hash, keys.key(at), &self.record);
+                self.rewrite(value, *hash, core, from, to.parts[core].shard)?;
+                copy.push(core, *hash, keys.key(at), &self.record);
             }
 
-            to.make_room()
+            copy.flush(to, &mut target)
         })
     }
 

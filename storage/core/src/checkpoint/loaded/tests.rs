@@ -91,7 +91,15 @@ impl Owner {
     /// With a checkpoint of `keys` in each table.
     fn new(shard: Shard, keys: std::ops::Range<u64>) -> Self {
         let checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
-        let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0, left: Vec::new(), dropped: Vec::new() };
+        let mut this = Self {
+            shard,
+            model: Content::new(),
+            checkpoints,
+            written: Vec::new(),
+            changes: 0,
+            left: Vec::new(),
+            dropped: Vec::new(),
+        };
         this.shard.keep_old_records(true);
         for table in 0..=FIRST_ORDERED {
             this.change(&Change::Put(table, keys.clone().collect(), 8));
