@@ -196,10 +196,10 @@ bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DU
 	[ -x "$(DUCKDB)" ] || python3 -m pip install --quiet --target "$(CACHE)/duckdb" duckdb-cli==2.0.1
 	worker/benches/beside-duckdb "$(TIDERACE)" "$(DUCKDB)"
 
-bench-cluster: services ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
+bench-cluster: services ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load, pauses (CLUSTER="idle pauses" selects; BESIDE=program compares pauses)
 	cargo build --release --locked --bin tiderace
-	worker/benches/cluster "$(TIDERACE)" $(CLUSTER)
-	$(if $(CLUSTER),,for case in 4:copies 40:copies 40:spilled; do KEYS=$${case%:*}000000 worker/benches/failover "$(TIDERACE)" $${case#*:}; done)
+	$(if $(if $(CLUSTER),$(filter-out pauses,$(CLUSTER)),all),worker/benches/cluster "$(TIDERACE)" $(filter-out pauses,$(CLUSTER)))
+	$(if $(if $(CLUSTER),$(filter pauses,$(CLUSTER)),all),worker/benches/pauses "$(TIDERACE)" $(BESIDE))
 
 bench-state: setup ## Measure the cost of checkpoints, state larger than memory, restores and rescales (STATE="spill restore" selects)
 	cargo build --release --locked --bin tiderace
