@@ -42,6 +42,12 @@ pub use crate::progress::{
 #[doc(inline)]
 pub use crate::restore;
 
+/// Sets of files, and the one way to fetch them.
+#[doc(hidden)]
+pub mod files {
+    pub use crate::checkpoint::files::*;
+}
+
 /// Checkpoints on S3-compatible object stores.
 pub mod remote {
     pub use crate::checkpoint::remote::*;

@@ -1,11 +1,9 @@
 //! A blocking client for the file routes of a worker, or of `snapshot-serve`.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode, Url};
@@ -16,10 +14,9 @@ use tiderace_crds::admin::ErrorReply;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use twox_hash::XxHash3_64;
 
-use super::files::{self, CHUNK_BYTES_MAX, Listing, MESSAGE_BYTES_MAX};
+use super::files::{self, CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX};
 use super::lock;
-use super::wait::{Fault, Watcher};
-use crate::text::bytes;
+use super::wait::Fault;
 
 /// Response header with the XXH3-64 hash of a chunk.
 pub(super) const CHECKSUM_HEADER: &str = "tiderace-checksum";
@@ -95,15 +92,6 @@ impl Server {
     }
 }
 
-/// A file that another worker serves.
-#[derive(Clone, Copy)]
-pub(crate) struct RemoteFile<'a> {
-    /// The route of its folder.
-    pub root: &'a str,
-    pub path: &'a str,
-    pub length: u64,
-}
-
 /// Keeps one connection to a server.
 pub(crate) struct Client {
     server: Server,
@@ -153,53 +141,6 @@ impl Client {
         Ok(chunk)
     }
 
-    /// Writes files of the route `root` to `folder`, without syncing them. `what` completes "waiting for".
-    pub fn download(&mut self, root: &str, listing: &Listing, folder: &Path, what: &str, watcher: Watcher<'_>) -> Result<()> {
-        let total = bytes(listing.values().fold(0, |sum, bytes| sum.saturating_add(*bytes)));
-        let mut done_bytes = 0;
-        let mut reported = Instant::now();
-        let mut progress = |chunk_bytes: u64| {
-            done_bytes += chunk_bytes;
-            if reported.elapsed() >= PROGRESS_INTERVAL {
-                reported = Instant::now();
-                (watcher.report)(&format!("{what}: {} of {total}", bytes(done_bytes)));
-            }
-        };
-
-        for (path, length) in listing {
-            let target = files::below(folder, path)?;
-            let file = RemoteFile { root, path, length: *length };
-            self.copy(file, &mut files::create(&target)?, &target, what, watcher, &mut progress)?;
-        }
-
-        Ok(())
-    }
-
-    /// Appends a file of a known length to `target`, whose path is for messages.
-    pub fn copy(
-        &mut self,
-        file: RemoteFile<'_>,
-        target: &mut File,
-        target_path: &Path,
-        what: &str,
-        watcher: Watcher<'_>,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<()> {
-        let RemoteFile { root, path, length } = file;
-        let mut offset = 0;
-        while offset < length {
-            let chunk = watcher.retry(what, || self.chunk(root, path, offset))?;
-            if chunk.len() as u64 != CHUNK_BYTES_MAX.min(length - offset) {
-                return Err(self.unexpected(&format!("{path} no longer has {length} bytes")));
-            }
-            target.write_all(&chunk).map_err(|error| files::failed(target_path, &error))?;
-            offset += chunk.len() as u64;
-            progress(chunk.len() as u64);
-        }
-
-        Ok(())
-    }
-
     fn send(&mut self, method: Method, path: &str, body: Vec<u8>, bytes_max: usize) -> Result<(HeaderMap, Vec<u8>), Fault> {
         let sent = self.connected.take().map_or_else(|| self.server.connect(), Ok).and_then(|client| {
             let request = client.request(method, format!("https://{}:{}{path}", self.server.name, self.server.port)).body(body);
@@ -227,7 +168,7 @@ impl Client {
             .into())
     }
 
-    fn unexpected(&self, what: &str) -> Diagnostic {
+    pub(super) fn unexpected(&self, what: &str) -> Diagnostic {
         Diagnostic::new(Code::CheckpointFailed, format!("unexpected response from {}: {what}", self.server.label))
             .hint("check that all pods of the job run the same image; the job's checkpoints are unchanged")
     }

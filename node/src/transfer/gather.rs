@@ -7,19 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::runtime::files::{Digest, Stamp};
 use tiderace_engine::runtime::restore::{RewriteStep, StoredCheckpoint, worker_volume};
 use tiderace_engine::runtime::savepoint::{Outline, VolumePart, is_of_tables, newest_on_volume};
 use tiderace_protocol::Checkpoint;
 use tiderace_runner::order;
 use tiderace_storage::create_directory;
 
-use super::files::{self, Listing, START_FOLDER, failed};
+use super::files::{self, FileSet, START_FOLDER, failed};
 use super::pins::PinRecord;
 use super::savepoints::SavepointSource;
 use super::start::Delivery;
@@ -46,8 +46,8 @@ pub(super) enum Selection {
     Rewritten(RewriteStep, usize),
 }
 
-/// Tells whether a file has changed: its inode and its modification time.
-type Stamps = BTreeMap<String, (u64, i64, i64)>;
+/// By path.
+type Stamps = BTreeMap<String, Stamp>;
 
 pub(super) fn volume_lost(worker: usize, what: &str) -> Diagnostic {
     let message = format!("the volume of worker {worker} is missing, empty or outdated: it lacks its part of {what}");
@@ -130,11 +130,10 @@ impl<'a> Lead<'a> {
         for (worker, (delivery, before)) in volumes.before.iter().enumerate().skip(1) {
             let volume = worker_volume(&volumes.directory, worker);
             let target = target_of(worker);
-            for (path, _) in stamps(&volume)?.iter().filter(|(path, stamp)| before.get(*path) != Some(stamp)) {
-                let (from, to) = (volume.join(path), target.join(path));
-                let link_or_copy = |()| fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop));
-                to.parent().map_or(Ok(()), fs::create_dir_all).and_then(link_or_copy).map_err(|error| failed(&to, &error))?;
-            }
+            let after = stamps(&volume)?;
+            let mut written = prepared_files(&volume)?;
+            written.retain(|path, _| before.get(path) != after.get(path));
+            files::link(&volume, &written, &target)?;
             deliveries.push(Delivery { files: files::list_all(&target)?, ..delivery.clone() });
             files::remove(&if self.is_bucket { volume.join(START_FOLDER) } else { volume })?;
         }
@@ -210,7 +209,7 @@ impl order::Volumes for Lead<'_> {
             }
             if worker < transfer.workers {
                 let offered = offered.as_ref().map(|offered| (offered.run, offered.version));
-                before.push((Delivery { offered, is_stale, files: Listing::new() }, stamps(&volume)?));
+                before.push((Delivery { offered, is_stale, files: FileSet::default() }, stamps(&volume)?));
             }
         }
 
@@ -232,7 +231,7 @@ impl order::Volumes for Lead<'_> {
             transfer.watched(|watcher| transfer.fetch_savepoint(&source, &folder, &|path| !is_of_tables(path), watcher))?;
         if let SavepointSource::Pin(_, record) = &source {
             let mut outline = Outline::new(&record.job, record.version, record.time_us);
-            outline.files = files;
+            outline.files = files.lengths();
             outline.seal(&folder, &|_| {})?;
         }
         *lock(&self.savepoint) = Some(source);
@@ -353,15 +352,15 @@ impl Transfer {
     ) -> Result<()> {
         let mut client = self.start_client(worker)?;
         let root = routes::volume(folder);
-        let listing: Listing = watcher.retry(&offer_of(worker), || client.post(&root, selection))?;
+        let listing: FileSet = watcher.retry(&offer_of(worker), || client.post(&root, selection))?;
         if matches!(selection, Selection::Tables(_)) {
-            tracing::info!(worker, bytes = listing.values().fold(0, |sum: u64, one| sum.saturating_add(*one)), "fetching state");
+            tracing::info!(worker, bytes = listing.bytes(), "fetching state");
         }
         client.download(&root, &listing, to, &format!("the state of worker {worker}"), watcher)
     }
 
     /// The other side of [`Self::fetch`]. Worker 0 stands in for a donor, so it also gets the files of its sinks.
-    pub(super) fn select(&self, folder: &str, selection: &Selection) -> Result<Listing, Fault> {
+    pub(super) fn select(&self, folder: &str, selection: &Selection) -> Result<FileSet, Fault> {
         let volume = self.offered(folder)?;
         let is_donor = self.ordinal >= self.workers;
         if let Selection::Rewritten(step, worker) = selection {
@@ -378,7 +377,7 @@ impl Transfer {
         let tables = VolumePart::new(&volume, checkpoint, self.ordinal).map(|part| part.table_files()).transpose()?;
         for path in tables.unwrap_or_default() {
             let found = fs::metadata(volume.join(&path)).map_err(|error| failed(&volume.join(&path), &error))?;
-            listing.insert(path, found.len());
+            listing.insert(path, Digest::of_length(found.len()));
         }
 
         Ok(listing)
@@ -407,13 +406,18 @@ fn newest(found: &[Option<Checkpoint>]) -> Option<&Checkpoint> {
     counted.max_by_key(|checkpoint| (checkpoint.run, checkpoint.version))
 }
 
-/// Of all files that preparing a start may write.
+/// All files that preparing a start may write.
+fn prepared_files(volume: &Path) -> Result<FileSet> {
+    files::list(volume, &|name| !name.starts_with(CORE_PREFIX))
+}
+
+/// Of the [`prepared_files`].
 fn stamps(volume: &Path) -> Result<Stamps> {
-    let stamp = |path: String| {
-        let found = fs::metadata(volume.join(&path)).map_err(|error| failed(&volume.join(&path), &error))?;
-        Ok((path, (found.ino(), found.mtime(), found.mtime_nsec())))
+    let stamp = |path: &String| {
+        let found = fs::metadata(volume.join(path)).map_err(|error| failed(&volume.join(path), &error))?;
+        Ok((path.clone(), Stamp::of(&found)))
     };
-    files::list(volume, &|name| !name.starts_with(CORE_PREFIX))?.into_keys().map(stamp).collect()
+    prepared_files(volume)?.paths().map(stamp).collect()
 }
 
 #[cfg(test)]

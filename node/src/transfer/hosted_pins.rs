@@ -5,7 +5,7 @@ use std::thread::Builder;
 
 use tiderace_engine::error::Result;
 
-use super::files::Listing;
+use super::files::FileSet;
 use super::pins::{PinRecord, part_of};
 use super::wait::Watcher;
 use super::{Transfer, lock, routes};
@@ -55,7 +55,7 @@ impl Transfer {
         for (name, record) in list()? {
             let root = routes::pin(&name);
             let record = PinRecord { is_hosted: false, ..record };
-            let listing: Listing = watcher.retry(&what, || client.get(&root))?;
+            let listing: FileSet = watcher.retry(&what, || client.get(&root))?;
             self.pins.receive(&name, &record, |folder| client.download(&root, &listing, folder, &what, watcher))?;
             watcher.retry(&what, || client.delete(&root))?;
         }

@@ -26,6 +26,7 @@ mod samples;
 mod savepoints;
 pub mod snapshot_copy;
 mod snapshots;
+mod source;
 mod start;
 mod wait;
 

@@ -20,7 +20,7 @@ use tiderace_engine::runtime::savepoint::{Outline, VolumePart, Wanted, newest_on
 use tiderace_protocol::Checkpoint;
 use tiderace_storage::sync_directory;
 
-use super::files::{self, Listing, failed};
+use super::files::{self, FileSet, failed};
 use super::wait::{Fault, Watcher};
 use super::{Transfer, lock, routes};
 use crate::host::now_ms;
@@ -324,7 +324,7 @@ impl Transfer {
     }
 
     /// The files of this volume's part.
-    pub(super) fn pinned_files(&self, name: &str) -> Result<Listing> {
+    pub(super) fn pinned_files(&self, name: &str) -> Result<FileSet> {
         let lacks = || {
             Diagnostic::new(Code::SavepointFailed, format!("the volume lacks its part of pin '{name}'"))
                 .hint("the volume was replaced or the pin released; use another snapshot")
@@ -334,13 +334,13 @@ impl Transfer {
     }
 
     /// The files that a worker holds for a pin.
-    fn held_files(&self, name: &str, record: &PinRecord, worker: usize, watcher: Watcher<'_>) -> Result<Listing> {
+    fn held_files(&self, name: &str, record: &PinRecord, worker: usize, watcher: Watcher<'_>) -> Result<FileSet> {
         if worker >= self.peers.count() {
             let message = format!("a part of pin '{name}' was on the volume of worker {worker}, which the job no longer has");
             return Err(Diagnostic::new(Code::SavepointFailed, message).hint("use another snapshot"));
         }
 
-        let mut listing = match (worker != self.ordinal).then(|| self.peers.client(worker)).transpose()? {
+        let mut listing: FileSet = match (worker != self.ordinal).then(|| self.peers.client(worker)).transpose()? {
             Some(mut client) => watcher.retry(&part_of(worker), || client.get(&routes::pin(name)))?,
             None => self.pinned_files(name)?,
         };
@@ -354,12 +354,12 @@ impl Transfer {
     pub(super) fn outline(&self, name: &str, record: &PinRecord, watcher: Watcher<'_>) -> Result<Outline> {
         let mut outline = Outline::new(&record.job, record.version, record.time_us);
         for worker in [&0].into_iter().chain(&record.holders) {
-            outline.files.extend(self.held_files(name, record, *worker, watcher)?);
+            outline.files.extend(self.held_files(name, record, *worker, watcher)?.lengths());
         }
         Ok(outline)
     }
 
-    /// Copies the files of a pin that `is_wanted` accepts to `folder`, and returns their lengths.
+    /// Copies the files of a pin that `is_wanted` accepts to `folder`, and returns them.
     pub(super) fn fetch_pin(
         &self,
         name: &str,
@@ -367,23 +367,18 @@ impl Transfer {
         folder: &Path,
         is_wanted: Wanted<'_>,
         watcher: Watcher<'_>,
-    ) -> Result<Listing> {
-        let mut fetched = Listing::new();
+    ) -> Result<FileSet> {
+        let mut fetched = FileSet::default();
         for worker in [0].into_iter().chain(record.holders.iter().copied()) {
             let mut held = self.held_files(name, record, worker, watcher)?;
             held.retain(|path, _| is_wanted(path));
             if worker == self.ordinal {
-                let own = self.pins.files(name)?;
-                for (from, to) in held.keys().map(|path| (own.join(path), folder.join(path))) {
-                    files::remove(&to)?;
-                    let linked = to.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::hard_link(&from, &to));
-                    linked.or_else(|_| fs::copy(&from, &to).map(drop)).map_err(|error| failed(&to, &error))?;
-                }
+                files::link(&self.pins.files(name)?, &held, folder)?;
             } else {
                 self.peers.client(worker)?.download(&routes::pin(name), &held, folder, &part_of(worker), watcher)?;
             }
 
-            fetched.extend(held);
+            fetched.merge(held);
         }
 
         Ok(fetched)

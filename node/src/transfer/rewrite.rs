@@ -7,7 +7,7 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Planner, RestoreOptions};
 use tiderace_engine::runtime::restore::{PendingRewrite, RewriteStep, Scratch, worker_volume};
 
-use super::files::{self, Listing, failed};
+use super::files::{self, FileSet, failed};
 use super::gather::Selection;
 use super::savepoints::SavepointSource;
 use super::wait::{Fault, Watcher};
@@ -67,7 +67,7 @@ impl Transfer {
         let selection = Selection::Rewritten(step, self.ordinal);
         let what = format!("the state from worker {worker}");
 
-        let mut listing: Listing = watcher.retry(&what, || client.post(&root, &selection))?;
+        let mut listing: FileSet = watcher.retry(&what, || client.post(&root, &selection))?;
         for _ in 0..RECEIVE_ATTEMPTS_MAX {
             files::remove(to)?;
             let fetched = client.download(&root, &listing, to, &what, watcher);
@@ -107,7 +107,7 @@ impl Transfer {
     }
 
     /// The files that this worker has for another in a step, relative to its `volume`.
-    pub(super) fn rewritten(&self, volume: &Path, step: RewriteStep, worker: usize) -> Result<Listing, Fault> {
+    pub(super) fn rewritten(&self, volume: &Path, step: RewriteStep, worker: usize) -> Result<FileSet, Fault> {
         if self.is_committed() {
             let hint = "the job resumes from it when this worker is restarted";
             return Err(Diagnostic::new(Code::RunInterrupted, "the start has a checkpoint already").hint(hint).into());
@@ -119,6 +119,6 @@ impl Transfer {
 
         let relative: PathBuf = step.output(Path::new(""), worker);
         let listing = files::list_all(&step.output(volume, worker))?;
-        Ok(listing.into_iter().map(|(path, bytes)| (format!("{}/{path}", relative.display()), bytes)).collect())
+        Ok(listing.iter().map(|(path, digest)| (format!("{}/{path}", relative.display()), digest)).collect())
     }
 }

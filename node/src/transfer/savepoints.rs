@@ -5,10 +5,10 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::remote::is_remote;
-use tiderace_engine::runtime::savepoint::{Wanted, download_savepoint_part};
+use tiderace_engine::runtime::savepoint::{Wanted, fetch_savepoint_part};
 
 use super::client::{Client, Server};
-use super::files::Listing;
+use super::files::FileSet;
 use super::pins::PinRecord;
 use super::wait::Watcher;
 use super::{Transfer, routes};
@@ -36,25 +36,25 @@ impl Transfer {
         }
     }
 
-    /// Copies the files that `is_wanted` accepts to `folder`, and returns their lengths unless they are from a bucket.
+    /// Copies the files that `is_wanted` accepts to `folder`, and returns them unless they are from a bucket.
     pub(super) fn fetch_savepoint(
         &self,
         source: &SavepointSource,
         folder: &Path,
         is_wanted: Wanted<'_>,
         watcher: Watcher<'_>,
-    ) -> Result<Listing> {
+    ) -> Result<FileSet> {
         match source {
             SavepointSource::Bucket(uri) => {
                 let say = |text: &str| (watcher.report)(&format!("the savepoint {uri}: {text}"));
                 (watcher.report)(&format!("the savepoint {uri}"));
-                download_savepoint_part(Path::new(uri), folder, is_wanted, &say).map(|()| Listing::new())
+                fetch_savepoint_part(Path::new(uri), folder, is_wanted, &say, watcher.is_cancelled).map(|()| FileSet::default())
             }
             SavepointSource::Server(uri) => {
                 let what = format!("the savepoint {uri}");
                 let mut client = Client::new(Server::at(uri, &self.tls_directory)?)?;
                 (watcher.report)(&what);
-                let mut listing: Listing = watcher.retry(&what, || client.get(&format!("{}/files", routes::SAVEPOINT)))?;
+                let mut listing: FileSet = watcher.retry(&what, || client.get(&format!("{}/files", routes::SAVEPOINT)))?;
                 listing.retain(|path, _| is_wanted(path));
                 client.download(routes::SAVEPOINT, &listing, folder, &what, watcher).map(|()| listing)
             }

@@ -12,7 +12,7 @@ use tiderace_engine::runtime::savepoint::{Outline, Savepoint};
 use tiderace_storage::{create_directory, sync_directory};
 
 use super::client::{Client, Server};
-use super::files::{self, failed};
+use super::files::{self, FileSet, failed};
 use super::wait::Watcher;
 use super::{lock, pins, routes};
 use crate::http::listener::{self, Limits};
@@ -58,7 +58,10 @@ pub fn copy(from: &str, tls_directory: &Path, name: &str, to: &Path, say: &(dyn 
     reply.time_ms = Some(stored.time_us() / 1000);
     reply.workers = Some(stored.shape().workers as u32);
     reply.max_parallelism = Some(stored.shape().max_parallelism);
-    reply.bytes = Some(files::list_all(to)?.iter().filter(|(path, _)| *path != INDEX_FILE).map(|(_, bytes)| bytes).sum());
+
+    let mut saved = files::list_all(to)?;
+    saved.retain(|path, _| path != INDEX_FILE);
+    reply.bytes = Some(saved.bytes());
     say(&format!("saved checkpoint {} to {}", stored.version(), to.display()));
     Ok(reply)
 }
@@ -73,7 +76,7 @@ fn download(mut client: Client, name: &str, to: &Path, watcher: Watcher<'_>, say
     let root = routes::snapshot(name);
     let what = format!("snapshot '{name}'");
     let outline: Outline = watcher.retry(&what, || client.get(&format!("{root}/files")))?;
-    client.download(&root, &outline.files, &unfinished, &what, watcher)?;
+    client.download(&root, &FileSet::of_lengths(&outline.files), &unfinished, &what, watcher)?;
 
     // A restarted worker that had lost the pin has pinned another checkpoint under the name.
     if watcher.retry(&what, || client.get::<Outline>(&format!("{root}/files")))? != outline {

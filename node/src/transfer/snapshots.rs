@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotRequest, SnapshotState};
 use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::runtime::files::Digest;
 use tiderace_engine::runtime::remote::is_remote;
 use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_engine::runtime::savepoint::{Outline, SavepointSource, newest_on_volume, upload_savepoint};
 use tiderace_protocol::Checkpoint;
 
-use super::client::RemoteFile;
 use super::files::{self, failed};
 use super::pins::{self, PinRecord, PinRequest, check_name, local_parts, no_such_pin, part_of};
 use super::wait::{Fault, RETRY_PAUSE, Watcher};
@@ -259,11 +259,8 @@ impl Transfer {
             let path = files::below(&own, path)?;
             return File::open(&path).map_err(|error| failed(&path, &error));
         };
-        let mut copy = tempfile::tempfile_in(&own).map_err(|error| failed(&own, &error))?;
-        let root = routes::pin(name);
-        let file = RemoteFile { root: &root, path, length };
-        self.peers.client(worker)?.copy(file, &mut copy, &own, &part_of(worker), watcher, &mut |_| {})?;
-        Ok(copy)
+        let expected = Digest::of_length(length);
+        self.peers.client(worker)?.download_unnamed(&routes::pin(name), path, expected, &own, &part_of(worker), watcher)
     }
 
     fn published_pin(&self, name: &str) -> Result<PinRecord, Fault> {

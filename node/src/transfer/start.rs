@@ -15,7 +15,7 @@ use tiderace_engine::runtime::savepoint::{VolumePart, newest_on_volume};
 use tiderace_protocol::Checkpoint;
 use tiderace_storage::{create_directory, sync_directory};
 
-use super::files::{self, Listing, START_FOLDER, failed};
+use super::files::{self, FileSet, START_FOLDER, failed};
 use super::gather::{GATHERED_FOLDER, Lead, SAVEPOINT_FOLDER, volume_lost};
 use super::phase::Decide;
 use super::rewrite::RECEIVED_FOLDER;
@@ -74,7 +74,7 @@ pub(super) struct Delivery {
     pub offered: Option<(u64, u64)>,
     /// Its content is left from an earlier time as a worker, and is removed.
     pub is_stale: bool,
-    pub files: Listing,
+    pub files: FileSet,
 }
 
 /// Where the workers have their checkpoints.
@@ -302,9 +302,9 @@ impl Transfer {
 }
 
 /// Moves fetched files into a volume, durably. Each replaces a file of its name atomically.
-fn install(incoming: &Path, listing: &Listing, volume: &Path) -> Result<()> {
+fn install(incoming: &Path, listing: &FileSet, volume: &Path) -> Result<()> {
     files::sync(incoming, listing)?;
-    let mut paths: Vec<&String> = listing.keys().collect();
+    let mut paths: Vec<&String> = listing.paths().collect();
     // A volume with files but no job ID is taken for a foreign directory.
     paths.sort_by_key(|path| (*path != JOB_FILE, *path == START_FILE));
 

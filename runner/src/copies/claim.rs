@@ -1,13 +1,13 @@
 //! Takes a worker's state over: fences its earlier holders, and makes this worker's copy equal to a current one.
 
-use std::cell::Cell;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_runtime::runtime::defects::Defect;
+use tiderace_runtime::runtime::files::{Failure, FileSet, Flaw, Progress};
 
-use super::link::{Link, Outcome, Trouble};
+use super::link::{Link, Outcome, Peer, Trouble};
 use super::message::{Batch, CopyRecord, Operation};
 use super::register::{Finding, Survey};
 use super::tree::{Digests, Kind, Layout, fingerprint};
@@ -193,7 +193,7 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     link.call(ordinal, Operation::Unstage, &[])?;
     let ours = match link.list(ordinal, is_metadata_only) {
         // One of these small files is damaged, so all are replaced.
-        Err(Trouble::Peer(_)) if is_metadata_only => BTreeMap::new(),
+        Err(Trouble::Peer(_)) if is_metadata_only => FileSet::default(),
         listed => listed?.files,
     };
     let base = link.copies.standing(link.owner).position;
@@ -201,36 +201,37 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     let mut batch = Batch { base, log_lengths: theirs.log_lengths, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {
         batch.position = Some((link.generation, 0));
-        batch.removals = ours.keys().filter(|path| !theirs.files.contains_key(*path)).cloned().collect();
+        batch.removals = ours.paths().filter(|path| theirs.files.get(path).is_none()).cloned().collect();
         batch.fingerprint = Some(fingerprint(theirs.files.iter().map(|(path, digest)| (path, digest.bytes))));
     }
     theirs.files.retain(|path, digest| ours.get(path) != Some(digest));
 
-    let total_bytes = theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add);
-    let done_bytes = Cell::new(0);
+    let upload = stage(link, source, &theirs.files, &mut batch)?;
+    upload.commit(batch)?;
+    let bytes = theirs.files.bytes();
+    tracing::info!(bytes, "fetched what was missing of the state of worker {} from worker {source}", link.owner);
+    Ok(())
+}
 
-    let mut upload = Upload::new(*link, ordinal);
-    for (path, expected) in theirs.files {
-        let (file, digest) = upload.add(expected.bytes, |offset, _| {
-            let owner = link.owner;
-            let tenths = done_bytes.get() / total_bytes.div_ceil(10);
-            let total = total_bytes.div_ceil(1 << 20);
-            link.copies.set_wait(
-                owner,
-                Some(format!("the state of worker {owner} from worker {source}: {} % of {total} MiB", 10 * tenths)),
-            );
-            let (_, content) = link.call(source, Operation::Fetch { path: path.clone(), offset }, &[])?;
-            done_bytes.set(done_bytes.get() + content.len() as u64);
-            Ok(content)
-        })?;
-        if digest != expected {
-            return Err(Trouble::Peer(format!("{path} on worker {source} has changed or is damaged")));
-        }
-
-        batch.puts.insert(path, (file, digest));
+/// Fetches `files` from the copy of `source`, and adds them to `batch`. They get their names when that is committed.
+fn stage<'a>(link: &Link<'a>, source: usize, files: &FileSet, batch: &mut Batch) -> Outcome<Upload<'a>> {
+    let Link { copies, owner, .. } = *link;
+    let label = format!("the state of worker {owner} from worker {source}:");
+    let say = |text: &str| _ = copies.set_wait(owner, Some(text.to_owned()));
+    let progress = Progress::new(&label, files.bytes(), &say);
+    if files.bytes() > 0 {
+        progress.report();
     }
 
-    upload.commit(batch)?;
-    tracing::info!(bytes = total_bytes, "fetched what was missing of the state of worker {} from worker {source}", link.owner);
-    Ok(())
+    let peer = Peer { link: *link, worker: source };
+    let mut upload = Upload::new(*link, link.ordinal());
+    for (path, expected) in files.iter() {
+        let staged = upload.add(&peer, path, expected, &progress).map_err(|failure| match failure {
+            Failure::Flawed(Flaw::Checksum) => Trouble::Peer(format!("{path} on worker {source} has changed or is damaged")),
+            failure => failure.into(),
+        })?;
+        batch.puts.insert(path.clone(), staged);
+    }
+
+    Ok(upload)
 }

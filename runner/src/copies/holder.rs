@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::sync::lock;
+use tiderace_runtime::runtime::files::{Digest, Failure, Progress, Receive, Source, read_in_parts};
 use tiderace_runtime::runtime::{CopyScope, Standbys};
 
 use super::claim::{self, Claimed, Own};
@@ -22,7 +23,7 @@ use super::message::{Batch, CONTENT_BYTES_MAX, CopyRecord, Operation, Position};
 use super::repair::{self, Repairs};
 use super::space::Tables;
 use super::store::unusable;
-use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint};
+use super::tree::{Digests, Found, Kind, Layout, fingerprint};
 use super::upload::Upload;
 use super::{Copies, register};
 
@@ -89,6 +90,13 @@ pub(super) type Staged = BTreeMap<String, (Found, u64, Digest)>;
 
 /// One thread's access to the [`State`].
 pub(super) struct Turn<'a>(&'a Holder, Option<State>);
+
+/// A file that is sent to a standby. `pace` is told the size of each part.
+struct Outgoing<'a> {
+    holder: &'a Holder,
+    file: &'a File,
+    pace: &'a dyn Fn(usize),
+}
 
 impl Claim {
     /// Waits until this process has the worker's state, and no other may change it.
@@ -200,14 +208,14 @@ impl Holder {
     pub fn view_of(&self, link: &Link<'_>, worker: usize, compares_logs: bool) -> Outcome<View> {
         let listing = link.list(worker, false)?;
         let found = self.scan()?;
-        let compare = |(path, digest): (String, Digest)| {
-            let log = found.get(&path).filter(|file| Kind::of(&path) == Kind::Log && (compares_logs || file.is_sealed));
+        let compare = |(path, digest): (&String, Digest)| {
+            let log = found.get(path).filter(|file| Kind::of(path) == Kind::Log && (compares_logs || file.is_sealed));
             let inode = log
-                .filter(|file| file.bytes == digest.bytes && self.digest(&path, file).is_ok_and(|own| own == digest))
+                .filter(|file| file.bytes == digest.bytes && self.digest(path, file).is_ok_and(|own| own == digest))
                 .map(|file| file.inode);
-            (path, (digest, inode))
+            (path.clone(), (digest, inode))
         };
-        Ok(View { position: listing.position, files: listing.files.into_iter().map(compare).collect() })
+        Ok(View { position: listing.position, files: listing.files.iter().map(compare).collect() })
     }
 
     /// The tables in a worker's outdated copy that are gone here.
@@ -509,10 +517,8 @@ impl Holder {
 
         let (file, opened) = self.open(path)?;
         let found = Found { is_sealed: listed.is_sealed, ..opened };
-        let (number, digest) = upload.add(found.bytes, |offset, bytes| {
-            pace(bytes);
-            self.read(&file, offset, bytes)
-        })?;
+        let source = Outgoing { holder: self, file: &file, pace };
+        let (number, digest) = upload.add(&source, path, Digest::of_length(found.bytes), &Progress::silent())?;
         let is_unchanged = file.metadata().is_ok_and(|now| Found::of(&now).stamp == found.stamp);
         let mut digests = lock(&self.digests);
         if is_unchanged && digests.contradicts(path, &found, digest) {
@@ -554,6 +560,20 @@ impl Standbys for Holder {
             None if !self.layout.has_logs() && !file.starts_with(&self.layout.root) => Ok(()),
             None => Err(Diagnostic::internal(format!("{} is not among the logs that are copied", file.display()))),
         }
+    }
+}
+
+impl Source for Outgoing<'_> {
+    type Error = Trouble;
+
+    /// Reads no further than `bytes`, as a log may grow meanwhile.
+    fn read_file(&self, _path: &str, bytes: u64, receive: Receive<'_, Trouble>) -> Result<(), Failure<Trouble>> {
+        let read_at = |offset: u64| {
+            let part_bytes = (bytes - offset).min(CONTENT_BYTES_MAX as u64) as usize;
+            (self.pace)(part_bytes);
+            self.holder.read(self.file, offset, part_bytes)
+        };
+        read_in_parts(bytes, CONTENT_BYTES_MAX as u64, read_at, receive)
     }
 }
 

@@ -11,10 +11,11 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use tiderace_runtime::runtime::files::Digest;
 use tiderace_runtime::runtime::intact_bytes;
 use twox_hash::XxHash3_64;
 
-use super::tree::{Digest, Found, Kind};
+use super::tree::{Found, Kind};
 
 const LENGTHS_FOLDER: &str = "lengths";
 /// How much of a write is searched for the end of its records.
@@ -107,7 +108,7 @@ fn examine_once(location: &Path, path: &str, lengths: &LogLengths) -> io::Result
 
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
-    let digest = Digest { bytes: content.len() as u64, xxh3: XxHash3_64::oneshot(&content) };
+    let digest = Digest::of(&content);
     let is_intact = intact_bytes(location, &content).is_some_and(|bytes| bytes as u64 >= written_bytes);
     Ok(Examined { found, digest, is_intact })
 }

@@ -7,9 +7,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_runtime::runtime::files::{Failure, Receive, Source, read_in_parts};
 
 use super::Copies;
-use super::message::{self, Listing, Operation, Reply, Request};
+use super::message::{self, CONTENT_BYTES_MAX, Listing, Operation, Reply, Request};
 
 /// How often a wait checks whether it is still needed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -69,6 +70,32 @@ pub(super) struct Link<'a> {
     pub owner: usize,
     pub generation: u64,
     pub is_cancelled: &'a dyn Fn() -> bool,
+}
+
+/// The files of a worker's copy.
+pub(super) struct Peer<'a> {
+    pub link: Link<'a>,
+    pub worker: usize,
+}
+
+impl Source for Peer<'_> {
+    type Error = Trouble;
+
+    fn read_file(&self, path: &str, bytes: u64, receive: Receive<'_, Trouble>) -> Result<(), Failure<Trouble>> {
+        let fetch = |offset| self.link.call(self.worker, Operation::Fetch { path: path.to_owned(), offset }, &[]);
+        read_in_parts(bytes, CONTENT_BYTES_MAX as u64, |offset| fetch(offset).map(|(_, content)| content), receive)
+    }
+}
+
+impl From<Failure<Trouble>> for Trouble {
+    fn from(failure: Failure<Trouble>) -> Self {
+        match failure {
+            Failure::Failed(trouble) => trouble,
+            Failure::Flawed(_) => Self::Changed,
+            Failure::Unwritable(error) => Self::Peer(error.to_string()),
+            Failure::Cancelled => Self::Cancelled,
+        }
+    }
 }
 
 impl Trouble {

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use super::tree::Digest;
+use tiderace_runtime::runtime::files::{Digest, FileSet};
 
 /// How much content one message carries.
 pub(super) const CONTENT_BYTES_MAX: usize = 2 << 20;
@@ -156,7 +155,7 @@ pub(super) enum Reply {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Listing {
     pub position: Option<Position>,
-    pub files: BTreeMap<String, Digest>,
+    pub files: FileSet,
     /// As in a [`Batch`].
     #[serde(default)]
     pub log_lengths: BTreeMap<String, u64>,

@@ -4,18 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tiderace_runtime::runtime::files::{Digest, FileSet, if_found, read_part};
 use tiderace_storage::{create_directory, remove_file, replace_file, sync_directory};
 use twox_hash::XxHash3_64;
 
 use super::integrity::{Examined, LogLengths, examine};
 use super::message::{Batch, CONTENT_BYTES_MAX, Chunk, Listing, Position};
-use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint, if_found};
+use super::tree::{Digests, Found, Kind, Layout, fingerprint};
 
 const INDEX_FILE: &str = "index.json";
 pub(super) const STAGING_FOLDER: &str = "staged";
@@ -224,7 +225,7 @@ impl Replica {
 
     /// The files may change meanwhile.
     pub fn list_metadata(&self) -> Result<Listing, Error> {
-        let mut files = BTreeMap::new();
+        let mut files = FileSet::default();
         for path in self.layout.scan().map_err(refused)?.into_keys().filter(|path| Kind::of(path) == Kind::Metadata) {
             let file = self.examine(&path).map_err(refused)?;
             if !file.is_intact {
@@ -237,12 +238,7 @@ impl Replica {
     }
 
     pub fn fetch(&self, path: &str, offset: u64) -> Result<Vec<u8>, Error> {
-        let mut file = File::open(self.file(path)?).map_err(refused)?;
-        let mut content = Vec::new();
-        file.seek(SeekFrom::Start(offset))
-            .and_then(|_| file.take(CONTENT_BYTES_MAX as u64).read_to_end(&mut content))
-            .map_err(refused)?;
-        Ok(content)
+        File::open(self.file(path)?).and_then(|file| read_part(&file, offset, CONTENT_BYTES_MAX as u64)).map_err(refused)
     }
 
     pub fn stage(&mut self, generation: u64, chunks: &[Chunk], mut content: &[u8]) -> Result<(), Error> {

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use tiderace_runtime::runtime::defects::Defect;
+use tiderace_runtime::runtime::files::walk;
 use tiderace_storage::read_checkpoint;
 
 /// This part of a volume stays free for what nothing announces, such as logs and records.
@@ -119,10 +120,12 @@ impl Tables {
 
 /// The size of all files below a folder. Links are not followed.
 pub(super) fn folder_bytes(folder: &Path) -> u64 {
-    let bytes = |entry: fs::DirEntry| {
-        entry.metadata().map_or(0, |found| if found.is_dir() { folder_bytes(&entry.path()) } else { found.len() })
-    };
-    entries(folder).map(bytes).sum()
+    let mut bytes = 0;
+    let _counts_what_was_listed = walk(folder, "", &|_| true, &mut |_, entry| {
+        bytes += entry.metadata().map_or(0, |found| found.len());
+        Ok(())
+    });
+    bytes
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {

@@ -22,13 +22,14 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_cluster::CopyStore;
 use tiderace_protocol::WORKERS_MAX;
+use tiderace_runtime::runtime::files::{Digest, if_found};
 
 use super::integrity::examine;
 use super::link::NO_ROOM;
 use super::message::{self, Batch, CopyRecord, Operation, Place, Position, Reply, Request, Standing};
 use super::replica::{Error, Replica, read_checked, write_checked};
 use super::room::Room;
-use super::tree::{Digest, Digests, Kind, Layout, if_found};
+use super::tree::{Digests, Kind, Layout};
 
 const RECORD_FILE: &str = "record.json";
 /// How fast a standby reads its copies to find damage.

@@ -16,11 +16,13 @@ use tiderace_base::error::{Code, Result};
 use tiderace_base::sync::lock;
 use tiderace_cluster::CopyStore as _;
 use tiderace_runtime::runtime::CopyScope;
+use tiderace_runtime::runtime::files::Digest;
 use tiderace_storage::{FileDevice, Wal, WalOptions};
 
+use super::claim::copy_from;
+use super::link::{Link, Trouble};
 use super::message::{self, Batch, Chunk, Operation, Reply, Request};
 use super::replica::write_checked;
-use super::tree::Digest;
 use super::{Claim, Copies, Layout, Place, Recovery, Settings, Transport, repair};
 
 const TABLES: &str = "checkpoints/0123456789abcdef/core-0/shard-1.data";
@@ -779,7 +781,7 @@ fn paths_outside_a_copy_and_broken_messages_are_refused() {
     let message = |operation| message::encode(&Request { start: "1".to_owned(), owner: 0, generation: 1, operation }, b"x");
     let is_refused = |message: &[u8]| matches!(message::decode(&copies.answer(message)).unwrap().0, Reply::Failed(_));
     let put = |path: &str| {
-        let batch = Batch { puts: BTreeMap::from([(path.to_owned(), (0, Digest { bytes: 1, xxh3: 0 }))]), ..Batch::default() };
+        let batch = Batch { puts: BTreeMap::from([(path.to_owned(), (0, Digest::of(b"x")))]), ..Batch::default() };
         message(Operation::Put { chunks: vec![Chunk { file: 0, offset: 0, bytes: 1 }], batch: Some(batch), is_claim: false })
     };
     job.write(0, 0, "owner.json", b"private");
@@ -791,4 +793,54 @@ fn paths_outside_a_copy_and_broken_messages_are_refused() {
     let whole = put(MANIFEST);
     assert!((0..whole.len()).all(|bytes| is_refused(&whole[..bytes])));
     assert!(!is_refused(&whole));
+}
+
+/// Passes each answer to a request for a part of a file through a function.
+#[derive(Debug)]
+struct FaultyPort(Port, fn(&mut Vec<u8>));
+
+impl Transport for FaultyPort {
+    fn send(&self, worker: usize, request: Vec<u8>) -> Receiver<Result<Vec<u8>, String>> {
+        let is_fetch = matches!(message::decode::<Request>(&request).unwrap().0.operation, Operation::Fetch { .. });
+        let mut answer = self.0.send(worker, request).recv().unwrap().unwrap();
+        if is_fetch {
+            self.1(&mut answer);
+        }
+
+        let (sender, receiver) = channel();
+        sender.send(Ok(answer)).unwrap();
+        receiver
+    }
+
+    fn workers(&self) -> usize {
+        self.0.workers()
+    }
+}
+
+#[test]
+fn only_a_verified_file_from_a_copy_gets_its_name() {
+    let cases: [(&str, fn(&mut Vec<u8>), fn(&Result<(), Trouble>) -> bool); 5] = [
+        ("intact", |_| {}, Result::is_ok),
+        ("short", |answer| _ = answer.pop(), |copied| matches!(copied, Err(Trouble::Changed))),
+        ("longer", |answer| answer.push(0), |copied| matches!(copied, Err(Trouble::Changed))),
+        ("a flipped bit", |answer| *answer.last_mut().unwrap() ^= 1, |copied| matches!(copied, Err(Trouble::Peer(_)))),
+        ("cancelled", |_| {}, |copied| matches!(copied, Err(Trouble::Cancelled))),
+    ];
+    for (name, fault, is_expected) in cases {
+        let job = Job::new(3, 2);
+        job.write(0, 0, MANIFEST, b"newer");
+        job.write(0, 0, LOG, b"");
+        drop(job.run(0, 0).unwrap());
+        job.write(2, 0, MANIFEST, b"older");
+
+        let copies = job.copies(2);
+        let transport = FaultyPort(Port(job.network.clone(), 2), fault);
+        let is_cancelled = || name == "cancelled" && copies.waiting_for().is_some();
+        let link = Link { copies: &copies, transport: &transport, owner: 0, generation: u64::MAX, is_cancelled: &is_cancelled };
+        let copied = copy_from(&link, 0, false);
+
+        assert!(is_expected(&copied), "{name}: {copied:?}");
+        assert_eq!(job.read(2, 0, MANIFEST).unwrap(), if copied.is_ok() { b"newer" } else { b"older" }, "{name}");
+        assert_eq!(job.read(2, 0, LOG), copied.is_ok().then(Vec::new), "{name}");
+    }
 }

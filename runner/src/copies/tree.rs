@@ -1,19 +1,17 @@
 //! The files of a volume that are copied, and how to tell that one has changed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
-use std::hash::Hasher as _;
-use std::io::{self, Read as _};
+use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tiderace_storage::FileName;
+use tiderace_runtime::runtime::files::{Digest, Stamp, if_found, is_plain, walk};
 use twox_hash::XxHash3_64;
 
 /// Files up to this size are compared by content, as one may be replaced twice within a tick of the file system's clock.
 const SMALL_BYTES_MAX: u64 = 8 << 10;
-const BUFFER_BYTES: u64 = 1 << 20;
 /// The files beside the folders of revisions. All other hidden files are scratch.
 const MARKERS: [&str; 2] = [".revisions", "checkpoints-owner.json"];
 const SEGMENT_ENDING: &str = ".seg";
@@ -37,13 +35,6 @@ pub(super) enum Kind {
     Log,
     /// Small, and replaced as a whole.
     Metadata,
-}
-
-/// Identifies the content of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Digest {
-    pub bytes: u64,
-    pub xxh3: u64,
 }
 
 /// A file as its folder lists it.
@@ -87,9 +78,7 @@ impl Layout {
 
     /// Whether a file or folder is copied. Such a path stays below the root.
     pub(super) fn includes(&self, path: &str) -> bool {
-        let is_plain = |path: &str| {
-            path.split('/').all(|name| FileName::new(name).is_some()) && !path.ends_with(".new") && !path.ends_with(".tmp")
-        };
+        let is_plain = |path: &str| is_plain(path) && !path.ends_with(".new") && !path.ends_with(".tmp");
         if let Some(rest) = self.logs.as_ref().and_then(|logs| path.strip_prefix(logs)) {
             return is_plain(rest);
         }
@@ -109,17 +98,16 @@ impl Layout {
     /// All files that are copied. Links are not followed.
     pub(super) fn scan(&self) -> io::Result<BTreeMap<String, Found>> {
         let mut files = BTreeMap::new();
-        let mut folders = Vec::from_iter(self.logs.iter().chain([&self.checkpoints]).cloned());
-        while let Some(folder) = folders.pop() {
-            let entries = fs::read_dir(self.root.join(&folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-            for entry in if_found(entries)?.unwrap_or_default() {
-                let path = format!("{folder}{}", entry.file_name().to_string_lossy());
-                match if_found(entry.metadata())?.filter(|_| self.includes(&path)) {
-                    Some(found) if found.is_dir() => folders.push(path + "/"),
-                    Some(found) if found.is_file() => _ = files.insert(path, Found::of(&found)),
-                    Some(_) | None => {}
+        for folder in [&self.checkpoints].into_iter().chain(&self.logs) {
+            let walked = walk(&self.root, folder, &|path| self.includes(path), &mut |path, entry| {
+                if self.includes(&path)
+                    && let Some(found) = if_found(entry.metadata())?.filter(Metadata::is_file)
+                {
+                    files.insert(path, Found::of(&found));
                 }
-            }
+                Ok(())
+            });
+            walked.map_err(|failure| failure.error)?;
         }
 
         let mut later = None;
@@ -145,28 +133,9 @@ impl Kind {
     }
 }
 
-impl Digest {
-    /// Calls `pace` after each block, and stops if that fails.
-    pub fn of_file(file: &File, pace: &dyn Fn(u64) -> io::Result<()>) -> io::Result<Self> {
-        let mut hasher = XxHash3_64::new();
-        let mut block = Vec::new();
-        let mut bytes = 0;
-        while file.take(BUFFER_BYTES).read_to_end(&mut block)? > 0 {
-            hasher.write(&block);
-            bytes += block.len() as u64;
-            pace(block.len() as u64)?;
-            block.clear();
-        }
-
-        Ok(Self { bytes, xxh3: hasher.finish() })
-    }
-}
-
 impl Found {
     pub fn of(file: &Metadata) -> Self {
-        let numbers = [file.ino(), file.len(), file.mtime() as u64, file.mtime_nsec() as u64];
-        let stamp = format!("{:016x}", XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()));
-        Self { bytes: file.len(), inode: file.ino(), stamp, is_sealed: false }
+        Self { bytes: file.len(), inode: file.ino(), stamp: Stamp::of(file).to_string(), is_sealed: false }
     }
 }
 
@@ -205,13 +174,6 @@ pub(super) fn fingerprint<'a>(files: impl Iterator<Item = (&'a String, u64)>) ->
         XxHash3_64::oneshot_with_seed(if Kind::of(path) == Kind::Log { 0 } else { bytes }, path.as_bytes())
     };
     files.map(hash).fold(0, u64::wrapping_add)
-}
-
-pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 fn folder_text(path: &Path) -> String {

@@ -1,12 +1,9 @@
 //! Sends files to a copy: stages them in messages of a bounded size, and applies them with a last one.
 
-use std::hash::Hasher as _;
-
-use twox_hash::XxHash3_64;
+use tiderace_runtime::runtime::files::{Digest, Failure, Progress, Source, read_verified};
 
 use super::link::{Link, Outcome, Trouble};
 use super::message::{Batch, CONTENT_BYTES_MAX, Chunk, Operation};
-use super::tree::Digest;
 
 pub(super) struct Upload<'a> {
     link: Link<'a>,
@@ -20,34 +17,41 @@ impl<'a> Upload<'a> {
         Self { link, worker, chunks: Vec::new(), content: Vec::new() }
     }
 
-    /// Stages a file of this length, and returns its number. `read` returns up to that many bytes at an offset.
-    pub fn add(&mut self, bytes: u64, read: impl Fn(u64, usize) -> Outcome<Vec<u8>>) -> Outcome<(u64, Digest)> {
+    /// Stages a file of `source`, whose parts must fit a message. Returns its number, which only a verified file gets.
+    pub fn add(
+        &mut self,
+        source: &impl Source<Error = Trouble>,
+        path: &str,
+        expected: Digest,
+        progress: &Progress<'_>,
+    ) -> Result<(u64, Digest), Failure<Trouble>> {
         let file = self.link.copies.next_staged();
-        let mut hasher = XxHash3_64::new();
         let mut offset = 0;
-        loop {
-            let wanted = CONTENT_BYTES_MAX.min(usize::try_from(bytes - offset).unwrap_or(usize::MAX));
-            let part = if wanted == 0 { Vec::new() } else { read(offset, wanted)? };
-            if part.len() != wanted {
-                return Err(Trouble::Changed);
-            }
+        let digest = read_verified(source, path, expected, progress, &mut |part| {
+            let chunk = Chunk { file, offset, bytes: part.len() };
+            offset += part.len() as u64;
+            self.append(chunk, part.into_owned()).map_err(Failure::Failed)
+        })?;
 
-            if self.content.len() + wanted > CONTENT_BYTES_MAX {
-                self.flush()?;
-            }
-            hasher.write(&part);
-            self.chunks.push(Chunk { file, offset, bytes: wanted });
-
-            if self.content.is_empty() {
-                self.content = part
-            } else {
-                self.content.extend(part)
-            }
-            offset += wanted as u64;
-            if offset == bytes {
-                return Ok((file, Digest { bytes, xxh3: hasher.finish() }));
-            }
+        // An empty file has no part that would create it.
+        if digest.bytes == 0 {
+            self.chunks.push(Chunk { file, offset: 0, bytes: 0 });
         }
+        Ok((file, digest))
+    }
+
+    fn append(&mut self, chunk: Chunk, part: Vec<u8>) -> Outcome<()> {
+        if self.content.len() + part.len() > CONTENT_BYTES_MAX {
+            self.flush()?;
+        }
+
+        self.chunks.push(chunk);
+        if self.content.is_empty() {
+            self.content = part;
+        } else {
+            self.content.extend(part);
+        }
+        Ok(())
     }
 
     pub fn flush(&mut self) -> Outcome<()> {

@@ -38,6 +38,7 @@ mod coordinator;
 mod core;
 pub(crate) mod core_state;
 mod directory;
+pub(crate) mod files;
 mod handover;
 mod identity;
 mod integrity;

@@ -16,7 +16,7 @@ use super::moves::Moves;
 use crate::error::Result;
 use crate::ids::CoreId;
 
-const FOLDER: &str = ".start";
+pub(super) const FOLDER: &str = ".start";
 const FILE: &str = "start.json";
 
 /// Identifies a checkpoint of a job: its run and its version.

@@ -1,8 +1,9 @@
 //! A prefix of a bucket, with blocking calls that wait out short outages.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Seek as _};
+use std::io::{self, Read, Seek as _, Write};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use futures::executor::block_on;
 use tiderace_connect::s3::Service;
 use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, FileName, ObjectCheckpointStore};
 
-use super::files::{Digest, Digesting, Progress, Say, create};
+use crate::checkpoint::files::{Digest, Failure, Flaw, Hasher, Progress, Receive, Say, Source};
 use crate::error::{Code, Diagnostic, Result};
 use crate::progress::checkpoints::Outage;
 
@@ -192,20 +193,10 @@ impl<'a> Bucket<'a> {
         let (folder, name) = self.locate(path)?;
         let sent = self.retry(|| {
             file.rewind().map_err(|error| local(path, &error))?;
-            let mut source = Digesting::new(file, progress);
-            folder.store.upload(&name, bytes, &mut source).map(|()| source.digest())
+            let mut source = Upload { file, hasher: Hasher::new(true), progress };
+            folder.store.upload(&name, bytes, &mut source).map(|()| source.hasher.digest())
         });
         sent.map_err(|error| folder.failed(&error))
-    }
-
-    /// Writes up to `bytes` of an object to `target`; `None` if the object is missing.
-    pub(crate) fn download(&self, path: &str, bytes: u64, target: &Path, progress: &Progress<'_>) -> Result<Option<Digest>> {
-        let (folder, name) = self.locate(path)?;
-        folder.if_found(self.retry(|| {
-            let file = create(target).map_err(|error| local(&target.to_string_lossy(), &error))?;
-            let mut target = Digesting::new(file, progress);
-            folder.store.download(&name, bytes, &mut target).map(|()| target.digest())
-        }))
     }
 
     fn locate(&self, path: &str) -> Result<(Self, FileName)> {
@@ -273,6 +264,65 @@ impl<'a> Bucket<'a> {
     }
 }
 
+impl Source for Bucket<'_> {
+    type Error = Diagnostic;
+
+    fn read_file(&self, path: &str, bytes: u64, receive: Receive<'_, Diagnostic>) -> Result<(), Failure<Diagnostic>> {
+        let (folder, name) = self.locate(path).map_err(Failure::Failed)?;
+        let mut download = Download { receive, offset: 0, received_bytes: 0, failure: None };
+        let read = self.retry(|| {
+            download.offset = 0;
+            folder.store.download(&name, bytes, &mut download)
+        });
+
+        match download.failure {
+            Some(failure) => Err(failure),
+            None => folder.if_found(read).map_err(Failure::Failed)?.ok_or(Failure::Flawed(Flaw::Missing)),
+        }
+    }
+}
+
+/// Computes the digest of a file while it is uploaded.
+struct Upload<'a> {
+    file: &'a File,
+    hasher: Hasher,
+    progress: &'a Progress<'a>,
+}
+
+impl Read for Upload<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.file.read(buffer)?;
+        self.hasher.write(&buffer[..bytes]);
+        self.progress.add(bytes as u64);
+        Ok(bytes)
+    }
+}
+
+/// Passes each byte of an object on once, although its download begins again after an outage.
+struct Download<'a> {
+    receive: Receive<'a, Diagnostic>,
+    /// How far the present attempt is.
+    offset: u64,
+    received_bytes: u64,
+    /// Why the receiver has ended the download.
+    failure: Option<Failure<Diagnostic>>,
+}
+
+impl Write for Download<'_> {
+    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
+        let repeated_bytes = (self.received_bytes - self.offset).min(part.len() as u64);
+        self.offset += part.len() as u64;
+        self.received_bytes = self.received_bytes.max(self.offset);
+
+        self.failure = (self.receive)(Cow::Borrowed(&part[repeated_bytes as usize..])).err();
+        if self.failure.is_some() { Err(io::Error::other("the download was ended")) } else { Ok(part.len()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 fn file_name(name: &str) -> Result<FileName> {
     FileName::new(name).ok_or_else(|| Diagnostic::internal(format!("`{name}` is not a valid object name")))
 }
@@ -304,6 +354,23 @@ mod tests {
 
         let all = at("all", "all");
         assert_eq!(Vec::from_iter(all.folders().unwrap().iter().map(|name| read(all.folder(name).unwrap()))), prefixes);
+    }
+
+    #[test]
+    fn a_download_that_begins_again_repeats_no_byte() {
+        let mut received = Vec::new();
+        let receive: Receive<'_, Diagnostic> = &mut |part| {
+            received.extend_from_slice(&part);
+            Ok(())
+        };
+        let mut download = Download { receive, offset: 0, received_bytes: 0, failure: None };
+        for attempt in [&["ab", "c"][..], &["a"], &["ab", "cd", "e"]] {
+            download.offset = 0;
+            for part in attempt {
+                download.write_all(part.as_bytes()).unwrap();
+            }
+        }
+        assert_eq!(received, b"abcde");
     }
 
     #[test]

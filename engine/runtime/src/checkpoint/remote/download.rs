@@ -1,14 +1,14 @@
 //! Makes a local folder equal to the checkpoints in a bucket.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::Path;
 
 use super::bucket::Bucket;
-use super::files::{Progress, create, digest, in_parallel};
 use super::log::{Entry, Log, VolumeRecord, in_use};
 use super::mirror::{is_of_tables, is_piece};
+use crate::checkpoint::files::{Digest, Failure, FetchError, FileError, FileSet, Flaw, Progress, Receive, Source, fetch, walk};
 use crate::checkpoint::stored::StoredCheckpoint;
 use crate::checkpoint::{damaged, unusable};
 use crate::error::{Diagnostic, Result};
@@ -39,7 +39,7 @@ pub(super) fn download(bucket: &Bucket<'_>, folder: &Path, purpose: Purpose) -> 
     let mut volumes = newest_records(bucket, purpose)?;
     for attempt in 1..=ATTEMPTS_MAX {
         let downloaded = sequences(&volumes);
-        let missing = fetch(bucket, &volumes, folder, purpose)?;
+        let missing = download_once(bucket, &volumes, folder, purpose)?;
         let is_usable = match purpose {
             Purpose::Resume | Purpose::Prepare { .. } | Purpose::ResumeWorker(_) => missing.is_none(),
             Purpose::Read => has_newest_checkpoint(folder),
@@ -90,60 +90,79 @@ fn has_newest_checkpoint(folder: &Path) -> bool {
 }
 
 /// Goes on after an object that is missing, and returns the error for one of them.
-fn fetch(bucket: &Bucket<'_>, volumes: &[Volume<'_>], folder: &Path, purpose: Purpose) -> Result<Option<Diagnostic>> {
-    let mut wanted = BTreeMap::new();
-    for Volume { worker, log, record, .. } in volumes {
-        let files = record.files.iter().filter(|(path, _)| match purpose {
-            Purpose::Resume | Purpose::ResumeWorker(_) => true,
-            Purpose::Prepare { pods } => !(1..pods).contains(worker) || !is_of_tables(path),
-            Purpose::Read => !is_piece(path),
-        });
-        wanted.extend(files.map(|(path, entry)| (path.as_str(), (log, entry))));
+fn download_once(bucket: &Bucket<'_>, volumes: &[Volume<'_>], folder: &Path, purpose: Purpose) -> Result<Option<Diagnostic>> {
+    let recorded = Recorded::of(volumes, purpose);
+    let mut files = recorded.files();
+    let kept = keep_matching(folder, &files).map_err(|FileError { path, error }| unusable(&path, &error))?;
+    files.retain(|path, _| kept.get(path).is_none());
+
+    let progress = Progress::new("downloaded", files.bytes(), bucket.say());
+    let Err(FetchError { path, failure }) = fetch(&recorded, &files, folder, &progress) else { return Ok(None) };
+    match failure {
+        Failure::Flawed(Flaw::Missing) => Ok(Some(recorded.damaged(&path, "the object is missing"))),
+        Failure::Flawed(flaw) => Err(recorded.damaged(&path, &flaw.to_string())),
+        Failure::Failed(error) => Err(error),
+        Failure::Unwritable(error) => Err(unusable(&folder.join(path), &error)),
+        Failure::Cancelled => Err(Diagnostic::internal("the download of checkpoints was cancelled")),
     }
-
-    keep_matching(folder, "", &mut wanted).map_err(|error| unusable(folder, &error))?;
-    let progress = Progress::new("downloaded", wanted.values().map(|(_, entry)| entry.digest().bytes).sum(), bucket.say());
-    let wanted: Vec<_> = wanted.into_iter().collect();
-    let missing = in_parallel(&wanted, |(path, (log, entry))| {
-        let target = folder.join(path);
-        let failed = |error: io::Error| unusable(&target, &error);
-        let (name, expected) = match entry {
-            Entry::Object { name, digest } => (name, digest),
-            Entry::Text(text) => {
-                return create(&target).and_then(|mut file| file.write_all(text.as_bytes())).map(|()| None).map_err(failed);
-            }
-        };
-
-        let damaged = |because: &str| damaged(Path::new(log.data.url()), name, &format!("{because} (it holds {path})"));
-        match log.data.download(name, expected.bytes, &target, &progress)? {
-            Some(found) => found.difference(expected).map_or(Ok(None), |because| Err(damaged(&because))),
-            None => fs::remove_file(&target).map(|()| Some(damaged("the object is missing"))).map_err(failed),
-        }
-    })?;
-    Ok(missing.into_iter().flatten().next())
 }
 
-/// Takes the files that are there out of `wanted`, and deletes all others. Returns whether any were kept.
-fn keep_matching(root: &Path, folder: &str, wanted: &mut BTreeMap<&str, (&Log<'_>, &Entry)>) -> io::Result<bool> {
-    let mut has_kept = false;
-    for found in fs::read_dir(root.join(folder))? {
-        let found = found?;
-        let path = format!("{folder}{}", found.file_name().to_string_lossy());
-        let kind = found.file_type()?;
-        let matches = |(_, entry): &(&Log<'_>, &Entry)| {
-            File::open(found.path()).and_then(|file| digest(&file, &Progress::silent())).is_ok_and(|own| own == entry.digest())
-        };
-        if kind.is_dir() && keep_matching(root, &format!("{path}/"), wanted)? {
-            has_kept = true;
-        } else if kind.is_dir() {
-            fs::remove_dir(found.path())?;
-        } else if kind.is_file() && wanted.get(path.as_str()).is_some_and(matches) {
-            wanted.remove(path.as_str());
-            has_kept = true;
-        } else {
-            fs::remove_file(found.path())?;
+/// The files that the records of some volumes name, by path.
+struct Recorded<'a>(BTreeMap<&'a str, (&'a Log<'a>, &'a Entry)>);
+
+impl<'a> Recorded<'a> {
+    fn of(volumes: &'a [Volume<'a>], purpose: Purpose) -> Self {
+        let mut wanted = BTreeMap::new();
+        for Volume { worker, log, record, .. } in volumes {
+            let files = record.files.iter().filter(|(path, _)| match purpose {
+                Purpose::Resume | Purpose::ResumeWorker(_) => true,
+                Purpose::Prepare { pods } => !(1..pods).contains(worker) || !is_of_tables(path),
+                Purpose::Read => !is_piece(path),
+            });
+            wanted.extend(files.map(|(path, entry)| (path.as_str(), (log, entry))));
         }
+        Self(wanted)
     }
 
-    Ok(has_kept)
+    fn files(&self) -> FileSet {
+        self.0.iter().map(|(path, (_, entry))| ((*path).to_owned(), entry.digest())).collect()
+    }
+
+    /// Names the object that holds one of its files.
+    fn damaged(&self, path: &str, because: &str) -> Diagnostic {
+        let (log, entry) = self.0[path];
+        damaged(Path::new(log.data.url()), entry.object().unwrap_or_default(), &format!("{because} (it holds {path})"))
+    }
+}
+
+impl Source for Recorded<'_> {
+    type Error = Diagnostic;
+
+    fn read_file(&self, path: &str, bytes: u64, receive: Receive<'_, Diagnostic>) -> Result<(), Failure<Diagnostic>> {
+        match self.0.get(path) {
+            Some((_, Entry::Text(text))) => receive(Cow::Borrowed(text.as_bytes())),
+            Some((log, Entry::Object { name, .. })) => log.data.read_file(name, bytes, receive),
+            None => Err(Failure::Flawed(Flaw::Missing)),
+        }
+    }
+}
+
+/// Deletes all that is in `folder` except intact files of `wanted`, and returns those.
+fn keep_matching(folder: &Path, wanted: &FileSet) -> Result<FileSet, FileError> {
+    // A folder that is lost must not be created again as one that others can read.
+    fs::metadata(folder).map_err(FileError::at(folder))?;
+
+    let mut kept = FileSet::default();
+    let has_wanted = |below: &str| wanted.paths().any(|path| path.strip_prefix(below).is_some_and(|rest| rest.starts_with('/')));
+    walk(folder, "", &has_wanted, &mut |path, entry| {
+        let kind = entry.file_type()?;
+        let read = || File::open(entry.path()).and_then(|file| Digest::of_file(&file, &|_| Ok(()))).ok();
+        match wanted.get(&path).filter(|expected| kind.is_file() && read() == Some(*expected)) {
+            Some(digest) => kept.insert(path, digest),
+            None if kind.is_dir() => fs::remove_dir_all(entry.path())?,
+            None => fs::remove_file(entry.path())?,
+        }
+        Ok(())
+    })?;
+    Ok(kept)
 }

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{Bucket, check_local, is_remote};
 use super::cache::{self, Temporary};
 use super::download::{Purpose, Sequences, download};
-use super::files::Say;
 use super::log::{Log, in_use};
 use super::probe::StorageProbe;
 use crate::checkpoint::directory::Lock;
+use crate::checkpoint::files::Say;
 use crate::checkpoint::manifest::{Form, decode, encode};
 use crate::checkpoint::savepoint::index::{INDEX_FILE, Index, check_not_savepoint, is_read_only};
 use crate::checkpoint::{Start, unusable, worker_volume};
@@ -217,7 +217,7 @@ impl LocalCopy {
         let bucket = Bucket::open(location, Code::CheckpointFailed, say)?.or_unencoded()?;
         let folder = Temporary::create()?;
         if bucket.connect()?.iter().any(|file| file == INDEX_FILE) {
-            Index::download(&bucket, folder.path(), &|_| true)?;
+            Index::download(&bucket, folder.path(), &|_| true, &|| false)?;
         } else {
             download(&bucket, folder.path(), Purpose::Read)?;
         }

@@ -13,7 +13,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::Bucket;
-use super::files::{Digest, is_plain};
+use crate::checkpoint::files::{Digest, hexadecimal, is_plain};
 use crate::checkpoint::manifest::{Form, Format, decode, encode};
 use crate::checkpoint::{damaged, unusable};
 use crate::error::{Code, Diagnostic, Result};
@@ -56,6 +56,7 @@ pub(super) enum Entry {
     Text(String),
     Object {
         name: String,
+        #[serde(with = "hexadecimal")]
         digest: Digest,
     },
 }
@@ -71,7 +72,7 @@ impl Entry {
     pub(super) fn digest(&self) -> Digest {
         match self {
             Self::Text(text) => Digest::of(text.as_bytes()),
-            Self::Object { digest, .. } => digest.clone(),
+            Self::Object { digest, .. } => *digest,
         }
     }
 }

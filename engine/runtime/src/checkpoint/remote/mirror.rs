@@ -4,15 +4,14 @@
 //! is read again for each record, always after the data: whatever has replaced a vanished piece is then there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::files::{Progress, digest, in_parallel, is_plain};
 use super::log::{Entry, Log, VolumeRecord};
+use crate::checkpoint::files::{Digest, FileError, Progress, Stamp, THREADS_MAX, if_found, in_parallel, is_plain, walk};
 use crate::checkpoint::unusable;
 use crate::error::Result;
 
@@ -23,8 +22,6 @@ const SCANS_MAX: usize = 20;
 /// How often a claim is tried. A request of this session's previous process may arrive late.
 const CLAIMS_MAX: usize = 3;
 
-/// Tells whether a file has changed: its inode, length and modification time.
-type Stamp = (u64, u64, i64, i64);
 /// What the next record says. A file without a stamp hasn't been compared yet.
 type Files = BTreeMap<String, (Entry, Option<Stamp>)>;
 
@@ -112,7 +109,7 @@ impl Mirror {
     pub(super) fn upload_data(&self) -> Result<()> {
         let paths = self.scan(true)?;
         let known = self.state().files.clone();
-        let changed = in_parallel(&paths, |path| self.entry(path, &known))?;
+        let changed = in_parallel(&paths, THREADS_MAX, |path| self.entry(path, &known))?;
         self.state().insert(changed.into_iter().flatten().collect());
         Ok(())
     }
@@ -193,14 +190,11 @@ impl Mirror {
     fn entry(&self, path: &str, known: &Files) -> Result<Option<(String, (Entry, Option<Stamp>))>> {
         let local = self.root.join(path);
         let failed = |error: io::Error| unusable(&local, &error);
-        let file = match File::open(&local) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file.map_err(failed)?,
-        };
+        let Some(file) = if_found(File::open(&local)).map_err(failed)? else { return Ok(None) };
         let found = file.metadata().map_err(failed)?;
         let bytes = found.len();
 
-        let stamp = Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()));
+        let stamp = Some(Stamp::of(&found));
         let done = |entry| Ok(Some((path.to_owned(), (entry, stamp))));
         if bytes <= TEXT_BYTES_MAX && !is_data(path) {
             let mut content = Vec::new();
@@ -210,44 +204,38 @@ impl Mirror {
             }
         }
 
-        let silent = Progress::silent();
+        let read_digest = || Digest::of_file(&file, &|_| Ok(())).map_err(failed);
         match known.get(path) {
             Some((entry, known)) if *known == stamp => return done(entry.clone()),
-            Some((entry, None)) if entry.digest() == digest(&file, &silent).map_err(failed)? => return done(entry.clone()),
+            Some((entry, None)) if entry.digest() == read_digest()? => return done(entry.clone()),
             Some(_) | None => {}
         }
 
         let name = format!("{}-{}", self.claim.load(Ordering::Relaxed), self.uploads.fetch_add(1, Ordering::Relaxed));
-        let digest = self.log.data.upload(&name, &file, bytes, &silent)?;
+        let digest = self.log.data.upload(&name, &file, bytes, &Progress::silent())?;
         done(Entry::Object { name, digest })
     }
 
     /// The paths of the volume's data files, or of the others.
     fn scan(&self, wants_data: bool) -> Result<Vec<String>> {
-        let mut files = Vec::new();
+        // Hidden files are scratch.
+        let is_mirrored = |path: &str| is_plain(path) && !path.ends_with(".new");
+        let is_volume = |path: &str| path.starts_with("worker-") && !path.contains('/');
+        let includes = |path: &str| is_mirrored(path) && !is_volume(path);
         let mut folders = vec![format!("{}/", volume(self.worker))];
         folders.extend((self.worker == 0).then(String::new));
 
-        while let Some(folder) = folders.pop() {
-            let failed = |error: io::Error| unusable(&self.root.join(&folder), &error);
-            let entries = match fs::read_dir(self.root.join(&folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                entries => entries.map_err(failed)?,
-            };
-            for entry in entries {
-                let name = entry.file_name().to_string_lossy().into_owned();
-                // Hidden files are scratch.
-                if !is_plain(&name) || name.ends_with(".new") || folder.is_empty() && name.starts_with("worker-") {
-                    continue;
+        let mut files = Vec::new();
+        for folder in folders {
+            let walked = walk(&self.root, &folder, &includes, &mut |path, _| {
+                if includes(&path) && is_data(&path) == wants_data {
+                    files.push(path);
                 }
-                match entry.file_type() {
-                    Ok(kind) if kind.is_dir() => folders.push(format!("{folder}{name}/")),
-                    _ => files.push(format!("{folder}{name}")),
-                }
-            }
+                Ok(())
+            });
+            walked.map_err(|FileError { path, error }| unusable(&path, &error))?;
         }
 
-        files.retain(|path| is_data(path) == wants_data);
         Ok(files)
     }
 

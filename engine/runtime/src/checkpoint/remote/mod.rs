@@ -10,7 +10,6 @@
 pub(super) mod bucket;
 pub(super) mod cache;
 mod download;
-pub(super) mod files;
 mod location;
 mod log;
 pub(super) mod mirror;
@@ -24,9 +23,9 @@ use tiderace_protocol::{Checkpoint, CorePart, WORKERS_MAX};
 use tiderace_storage::DirectoryStore;
 
 pub use self::bucket::is_remote;
-pub use self::files::Say;
 pub use self::location::{LocalCopy, WorkingDirectory, location_of};
 pub use self::probe::StorageProbe;
+pub use super::files::Say;
 use crate::progress::checkpoints::Outage;
 
 use self::bucket::Bucket;

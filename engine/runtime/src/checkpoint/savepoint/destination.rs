@@ -9,10 +9,10 @@ use tiderace_storage::{create_directory, sync_directory};
 
 use super::index::unwritable;
 use super::objects;
-use super::source::{PinnedCheckpoint, PinnedFile};
+use super::source::PinnedCheckpoint;
+use crate::checkpoint::files::{FileError, Progress};
 use crate::checkpoint::remote::bucket::{Bucket, check_local};
 use crate::checkpoint::remote::cache::unique;
-use crate::checkpoint::remote::files::{Digest, Progress, copy, create, digest};
 use crate::checkpoint::remote::{Say, is_remote};
 use crate::error::{Code, Diagnostic, Result};
 
@@ -59,7 +59,7 @@ impl<'a> SavepointDestination<'a> {
     /// Writes the savepoint. It is durable when this returns.
     pub fn write(&self, pinned: &PinnedCheckpoint) -> Result<()> {
         if let Some(bucket) = &self.bucket {
-            let open = |path: &str| pinned.file(path)?.file.try_clone().map_err(|error| self.failed(&error));
+            let open = |path: &str| pinned.file(path)?.try_clone().map_err(|error| self.failed(&error));
             return objects::upload(bucket, unique(), &pinned.outline(), &open);
         }
 
@@ -76,14 +76,11 @@ impl<'a> SavepointDestination<'a> {
     }
 
     fn fill_folder(&self, pinned: &PinnedCheckpoint, parent: &Path) -> Result<()> {
-        let outline = pinned.outline();
         let progress = Progress::new("saved", pinned.bytes(), self.say);
-        let index = outline.index(|path, _| {
-            let target = self.location.join(path);
-            link_or_copy(pinned.checkpoint.directory(), pinned.file(path)?, &target, &progress)
-                .map_err(|error| unwritable(&target, &error))
-        })?;
-        outline.write_index(&self.location, &index).and_then(|()| sync_directory(parent)).map_err(|error| self.failed(&error))
+        let copied = pinned.folder.copy_to(&pinned.files, &self.location, &progress);
+        let files = copied.map_err(|FileError { path, error }| unwritable(&path, &error))?;
+        pinned.outline().seal_files(&self.location, files, &progress)?;
+        sync_directory(parent).map_err(|error| self.failed(&error))
     }
 
     fn existing_parent(&self) -> io::Result<PathBuf> {
@@ -98,15 +95,4 @@ impl<'a> SavepointDestination<'a> {
     fn failed(&self, error: &io::Error) -> Diagnostic {
         unwritable(&self.location, error)
     }
-}
-
-fn link_or_copy(directory: &Path, pinned: &PinnedFile, target: &Path, progress: &Progress<'_>) -> io::Result<Digest> {
-    target.parent().map_or(Ok(()), fs::create_dir_all)?;
-    // Data files never change. A link fails if the job has removed the name, or on another file system.
-    if pinned.path.ends_with(".data") && fs::hard_link(directory.join(&pinned.path), target).is_ok() {
-        return pinned.file.sync_all().and_then(|()| digest(&pinned.file, progress));
-    }
-    let mut file = create(target)?;
-    let digest = copy(&pinned.file, &mut file, progress)?;
-    file.sync_all().map(|()| digest)
 }

@@ -1,6 +1,6 @@
 //! `savepoint.json`: lists a savepoint's files with their checksums. It is written last, so it also marks the savepoint as finished.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
@@ -8,9 +8,11 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tiderace_storage::sync_directory;
 
+use crate::checkpoint::files::{
+    Failure, FetchError, FileError, FileSet, Folder, Progress, Say, fetch, hexadecimal, is_plain, sync, verify,
+};
 use crate::checkpoint::manifest::{Form, Format, decode, encode};
 use crate::checkpoint::remote::bucket::Bucket;
-use crate::checkpoint::remote::files::{Digest, Progress, Say, create, digest, in_parallel, is_plain};
 use crate::error::{Code, Diagnostic, Result};
 
 pub(crate) const INDEX_FILE: &str = "savepoint.json";
@@ -29,8 +31,8 @@ pub(crate) struct Index {
     pub time_us: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// By relative path.
-    pub files: BTreeMap<String, Digest>,
+    #[serde(with = "hexadecimal::set")]
+    pub files: FileSet,
 }
 
 /// What a savepoint will hold, before its files are read.
@@ -65,38 +67,39 @@ impl Outline {
 
     /// Makes a savepoint of a folder that has the files. It is durable when this returns.
     pub fn seal(&self, folder: &Path, say: Say<'_>) -> Result<()> {
-        let progress = Progress::new("saved", self.bytes(), say);
-        let index = self.index(|path, _| {
-            let synced = File::open(folder.join(path)).and_then(|file| file.sync_all().and_then(|()| digest(&file, &progress)));
-            synced.map_err(|error| unwritable(&folder.join(path), &error))
-        })?;
-        self.write_index(folder, &index).map_err(|error| unwritable(folder, &error))
+        self.seal_files(folder, FileSet::of_lengths(&self.files), &Progress::new("saved", self.bytes(), say))
     }
 
-    /// Has `store` write each file, given its path and length, and returns the encoded index.
-    pub(super) fn index(&self, store: impl Fn(&str, u64) -> Result<Digest> + Sync) -> Result<Vec<u8>> {
-        let files: Vec<_> = self.files.iter().collect();
-        let files = in_parallel(&files, |(path, bytes)| Ok(((*path).clone(), store(path, **bytes)?)))?.into_iter().collect();
+    /// Like [`Self::seal`]. Reads only those of its `files` whose hashes are unknown.
+    pub(super) fn seal_files(&self, folder: &Path, mut files: FileSet, progress: &Progress<'_>) -> Result<()> {
+        let failed = |FileError { path, error }| unwritable(&path, &error);
+        sync(folder, &files).map_err(failed)?;
+
+        let mut unread = files.clone();
+        unread.retain(|_, digest| digest.xxh3.is_none());
+        let read = verify(&Folder::new(folder), &unread, progress);
+        files.merge(read.map_err(|error| failed(error.into_file_error(folder, folder)))?);
+        write_index(folder, &self.index(files)?).map_err(|error| unwritable(folder, &error))
+    }
+
+    /// Encodes the index, given the hashes of all files.
+    pub(super) fn index(&self, files: FileSet) -> Result<Vec<u8>> {
         let job = self.job.clone();
         let owner = self.owner.clone();
         let index = Index { format: FORMAT, job, version: self.version, time_us: self.time_us, owner, files };
         encode(&index, Form::Readable).map_err(Diagnostic::internal)
     }
+}
 
-    /// Finishes a folder whose files are synced.
-    pub(super) fn write_index(&self, folder: &Path, index: &[u8]) -> io::Result<()> {
-        let folders: BTreeSet<&Path> = self.files.keys().flat_map(|path| Path::new(path).ancestors().skip(1)).collect();
-        for below in &folders {
-            sync_directory(&folder.join(below))?;
-        }
-
-        let temporary = folder.join(format!(".{INDEX_FILE}"));
-        let mut file = create(&temporary)?;
-        file.write_all(index)?;
-        file.sync_all()?;
-        fs::rename(temporary, folder.join(INDEX_FILE))?;
-        sync_directory(folder)
-    }
+/// Finishes a folder whose files are durable.
+fn write_index(folder: &Path, index: &[u8]) -> io::Result<()> {
+    let temporary = folder.join(format!(".{INDEX_FILE}"));
+    fs::create_dir_all(folder)?;
+    let mut file = File::create(&temporary)?;
+    file.write_all(index)?;
+    file.sync_all()?;
+    fs::rename(temporary, folder.join(INDEX_FILE))?;
+    sync_directory(folder)
 }
 
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Diagnostic {
@@ -125,6 +128,23 @@ fn unreadable(location: &Path, file: &str, error: &io::Error) -> Diagnostic {
         .hint("check the savepoint's path and permissions")
 }
 
+/// The error of a fetch from the savepoint at `location` to `folder`. `of_source` is given the path of the file.
+fn not_fetched<E>(
+    FetchError { path, failure }: FetchError<E>,
+    location: &Path,
+    folder: &Path,
+    of_source: impl FnOnce(&str, E) -> Diagnostic,
+) -> Diagnostic {
+    match failure {
+        Failure::Failed(error) => of_source(&path, error),
+        Failure::Flawed(flaw) => damaged(location, &path, &flaw.to_string()),
+        Failure::Unwritable(error) => unwritable(&folder.join(path), &error),
+        Failure::Cancelled => {
+            Diagnostic::new(Code::RunInterrupted, format!("stopped while waiting for the savepoint {}", location.display()))
+        }
+    }
+}
+
 fn unfinished(location: &Path) -> Diagnostic {
     let message = format!("{} has no {INDEX_FILE}: it is not a savepoint, or an unfinished one", location.display());
     Diagnostic::new(Code::SavepointFailed, message).hint("check the path, or take a savepoint with `tiderace savepoint`")
@@ -143,22 +163,26 @@ impl Index {
         let mut index = Self::decode(folder, &bytes)?;
         index.files.retain(|path, _| is_wanted(path));
 
-        let progress = Progress::new("verified", index.bytes(), say);
-        index.check_files(folder, |path, _| match File::open(folder.join(path)).and_then(|file| digest(&file, &progress)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => found.map(Some).map_err(|error| unreadable(folder, path, &error)),
-        })?;
+        let progress = Progress::new("verified", index.files.bytes(), say);
+        verify(&Folder::new(folder), &index.files, &progress)
+            .map_err(|error| not_fetched(error, folder, folder, |path, error| unreadable(folder, path, &error)))?;
         Ok(index)
     }
 
     /// Downloads and checks the files that `is_wanted` accepts of the savepoint in a bucket.
-    pub(crate) fn download(bucket: &Bucket<'_>, folder: &Path, is_wanted: Wanted<'_>) -> Result<Self> {
+    pub(crate) fn download(
+        bucket: &Bucket<'_>,
+        folder: &Path,
+        is_wanted: Wanted<'_>,
+        is_cancelled: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Self> {
         let location = Path::new(bucket.url());
         let bytes = bucket.read(INDEX_FILE)?.ok_or_else(|| unfinished(location))?;
         let mut index = Self::decode(location, &bytes)?;
         index.files.retain(|path, _| is_wanted(path));
-        let progress = Progress::new("downloaded", index.bytes(), bucket.say());
-        index.check_files(location, |path, expected| bucket.download(path, expected.bytes, &folder.join(path), &progress))?;
+
+        let progress = Progress::new("downloaded", index.files.bytes(), bucket.say()).cancelled_by(is_cancelled);
+        fetch(bucket, &index.files, folder, &progress).map_err(|error| not_fetched(error, location, folder, |_, error| error))?;
         fs::write(folder.join(INDEX_FILE), bytes).map_err(|error| unreadable(folder, INDEX_FILE, &error))?;
         Ok(index)
     }
@@ -176,23 +200,9 @@ impl Index {
         }
 
         let index: Self = decode(bytes).map_err(damaged)?;
-        match index.files.keys().find(|path| !is_plain(path)) {
-            Some(path) => Err(damaged(format!("invalid path `{path}`"))),
-            None => Ok(index),
+        if let Some(path) = index.files.paths().find(|path| !is_plain(path)) {
+            return Err(damaged(format!("invalid path `{path}`")));
         }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        self.files.values().fold(0, |sum, file| sum.saturating_add(file.bytes))
-    }
-
-    /// `read` returns a file's digest, or `None` if it is missing.
-    fn check_files(&self, location: &Path, read: impl Fn(&str, &Digest) -> Result<Option<Digest>> + Sync) -> Result<()> {
-        let files: Vec<_> = self.files.iter().collect();
-        let checked = in_parallel(&files, |(path, expected)| {
-            let fault = read(path, expected)?.map_or(Some("the file is missing".to_owned()), |found| found.difference(expected));
-            fault.map_or(Ok(()), |because| Err(damaged(location, path, &because)))
-        });
-        checked.map(drop)
+        Ok(index)
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::index::{INDEX_FILE, Index};
 use super::objects::connect;
-use crate::checkpoint::remote::files::{Say, in_parallel};
+use crate::checkpoint::files::{Say, THREADS_MAX, in_parallel};
 use crate::error::{Code, Diagnostic, Result};
 
 /// Each folder costs a request.
@@ -48,7 +48,7 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
         let uri = folder.url().to_owned();
         Ok(Some(match Index::decode(Path::new(&uri), &bytes) {
             Ok(index) => {
-                let bytes = index.bytes();
+                let bytes = index.files.bytes();
                 let checkpoint = index.version;
                 let time_us = index.time_us;
                 ListedSavepoint { uri, owner: index.owner, checkpoint, time_us, bytes, error: None }
@@ -57,7 +57,7 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
         }))
     };
 
-    let mut found: Vec<ListedSavepoint> = in_parallel(&folders, read)?.into_iter().flatten().collect();
+    let mut found: Vec<ListedSavepoint> = in_parallel(&folders, THREADS_MAX, read)?.into_iter().flatten().collect();
     found.sort_by_key(|one| (Reverse((one.time_us, one.checkpoint)), one.uri.clone()));
     Ok(found)
 }

@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 pub use self::destination::SavepointDestination;
 pub use self::index::{Outline, Wanted, check_not_savepoint};
 pub use self::listing::{ListedSavepoint, list_savepoints};
+#[doc(hidden)]
+pub use self::objects::fetch_savepoint_part;
 pub use self::objects::{OpenFile, delete_savepoint, download_savepoint, download_savepoint_part, upload_savepoint};
 pub use self::part::{VolumePart, newest_on_volume};
 pub use self::source::{PinnedCheckpoint, SavepointSource};
@@ -61,7 +63,7 @@ impl Savepoint {
             let bucket = Bucket::open(location, Code::SavepointFailed, say)?;
             let folder = Temporary::create()?;
             bucket.connect()?;
-            (Index::download(&bucket.or_unencoded()?, folder.path(), is_wanted)?, Some(folder))
+            (Index::download(&bucket.or_unencoded()?, folder.path(), is_wanted, &|| false)?, Some(folder))
         } else {
             check_local(location)?;
             (Index::verify(location, is_wanted, say)?, None)

@@ -10,9 +10,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::index::{INDEX_FILE, Index, Outline, Wanted};
+use crate::checkpoint::files::{Progress, Say, THREADS_MAX, in_parallel, is_plain};
 use crate::checkpoint::manifest::{Form, decode, encode};
 use crate::checkpoint::remote::bucket::Bucket;
-use crate::checkpoint::remote::files::{Progress, Say, is_plain};
 use crate::checkpoint::remote::is_remote;
 use crate::error::{Code, Diagnostic, Result};
 
@@ -56,8 +56,10 @@ pub(super) fn upload(bucket: &Bucket<'_>, owner: String, outline: &Outline, open
     }
 
     let progress = Progress::new("uploaded", outline.bytes(), bucket.say());
-    let index = outline.index(|path, bytes| bucket.upload(path, &open(path)?, bytes, &progress))?;
-    if !bucket.create(INDEX_FILE, index)? {
+    let uploaded = in_parallel(&Vec::from_iter(&outline.files), THREADS_MAX, |&(path, bytes)| {
+        bucket.upload(path, &open(path)?, *bytes, &progress).map(|digest| (path.clone(), digest))
+    })?;
+    if !bucket.create(INDEX_FILE, outline.index(uploaded.into_iter().collect())?)? {
         return Err(exists(bucket.url()));
     }
 
@@ -105,7 +107,18 @@ pub fn download_savepoint(location: &Path, folder: &Path, say: Say<'_>) -> Resul
 
 /// Like [`download_savepoint`], with only the files that `is_wanted` accepts.
 pub fn download_savepoint_part(location: &Path, folder: &Path, is_wanted: Wanted<'_>, say: Say<'_>) -> Result<()> {
-    Index::download(&connect(location, say)?.or_unencoded()?, folder, is_wanted).map(drop)
+    fetch_savepoint_part(location, folder, is_wanted, say, &|| false)
+}
+
+/// Like [`download_savepoint_part`], but it can be cancelled.
+pub fn fetch_savepoint_part(
+    location: &Path,
+    folder: &Path,
+    is_wanted: Wanted<'_>,
+    say: Say<'_>,
+    is_cancelled: &(dyn Fn() -> bool + Sync),
+) -> Result<()> {
+    Index::download(&connect(location, say)?.or_unencoded()?, folder, is_wanted, is_cancelled).map(drop)
 }
 
 /// Removes the savepoint at `s3://bucket/prefix`, finished or not, and no other object. Returns whether there was one.
@@ -118,7 +131,7 @@ pub fn delete_savepoint(location: &Path, say: Say<'_>) -> Result<bool> {
     }
 
     if let Some(index) = &index {
-        remove(&bucket, index.files.keys(), INDEX_FILE)?;
+        remove(&bucket, index.files.paths(), INDEX_FILE)?;
     }
 
     Ok(reservation.is_some() || index.is_some())

@@ -1,8 +1,8 @@
 //! One worker's part of a checkpoint, for jobs whose volumes are on several machines.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io;
+use std::path::Path;
 
 use futures::executor::block_on;
 use tiderace_protocol::{Checkpoint, CorePart};
@@ -11,10 +11,10 @@ use twox_hash::XxHash3_64;
 
 use super::source::{files_of_sinks, has_published, is_correcting};
 use crate::checkpoint::directory::{JOB_FILE, damaged, failed, manifest_name, newest, note_name, shown_name, unusable};
+use crate::checkpoint::files::{Digest, FileError, FileSet, Folder, Progress};
 use crate::checkpoint::identity::RECORD_FILE;
 use crate::checkpoint::manifest::{Form, Manifest, decode, encode};
 use crate::checkpoint::record::JobRecord;
-use crate::checkpoint::remote::files::create;
 use crate::checkpoint::tables_failed;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
@@ -37,6 +37,13 @@ pub struct VolumePart<'a> {
     volume: &'a Path,
     checkpoint: &'a Checkpoint,
     worker: usize,
+}
+
+/// Whether a file may be missing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Required,
+    Optional,
 }
 
 impl<'a> VolumePart<'a> {
@@ -105,9 +112,7 @@ impl<'a> VolumePart<'a> {
     /// Links or copies the state to an empty folder. Fails if a running job removes a file first. Nothing is synced.
     pub fn keep_state_in(&self, folder: &Path) -> Result<()> {
         let notes = self.cores().map(|(core, part)| note_name(part.version, core).to_string());
-        for file in self.table_files()?.into_iter().chain(notes) {
-            self.keep(Path::new(&file), folder).map_err(|error| unusable(&self.volume.join(&file), &error))?;
-        }
+        self.keep(self.table_files()?.into_iter().chain(notes), Presence::Required, folder)?;
 
         if !(VolumePart { volume: folder, ..*self }).is_present()? {
             return Err(damaged(self.volume, "", "a core's note belongs to another run than the manifest"));
@@ -115,7 +120,7 @@ impl<'a> VolumePart<'a> {
 
         let record = JobRecord::file(self.checkpoint.run);
         let manifest = manifest_name(self.checkpoint.version);
-        self.keep_existing([record.as_str(), RECORD_FILE, manifest.as_str()].map(PathBuf::from), folder)?;
+        self.keep([record.as_str(), RECORD_FILE, manifest.as_str()].map(str::to_owned), Presence::Optional, folder)?;
         if !folder.join(manifest.as_str()).exists() {
             write(&folder.join(manifest.as_str()), &Manifest::new(self.checkpoint))?;
         }
@@ -137,35 +142,33 @@ impl<'a> VolumePart<'a> {
             files_of_sinks(self.volume, version, is_running || has_gone_on).map_err(|error| unusable(self.volume, &error))?;
 
         // A sink's marker vanishes when it writes a later one.
-        self.keep_existing(files, folder)?;
+        self.keep(files.iter().map(|file| file.to_string_lossy().into_owned()), Presence::Optional, folder)?;
         write(&folder.join(shown_name(version).as_str()), &version)
     }
 
-    fn keep_existing(&self, files: impl IntoIterator<Item = PathBuf>, folder: &Path) -> Result<()> {
-        files.into_iter().try_for_each(|file| match self.keep(&file, folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&self.volume.join(file), &error)),
-            Ok(()) | Err(_) => Ok(()),
-        })
-    }
-
-    fn keep(&self, file: &Path, folder: &Path) -> io::Result<()> {
-        let source = self.volume.join(file);
-        let target = folder.join(file);
-        target.parent().map_or(Ok(()), fs::create_dir_all)?;
-
-        // Only data files never change. A link fails on another file system.
-        if file.extension().is_some_and(|extension| extension == "data") && fs::hard_link(&source, &target).is_ok() {
-            return Ok(());
+    fn keep(&self, paths: impl IntoIterator<Item = String>, presence: Presence, folder: &Path) -> Result<()> {
+        let mut source = Folder::new(self.volume);
+        let mut files = FileSet::default();
+        for path in paths {
+            let location = self.volume.join(&path);
+            // A running job may replace it with a file of another length.
+            let found = match source.may_change(&path) {
+                true => source.hold(&path),
+                false => fs::metadata(&location).map(|found| Digest::of_length(found.len())),
+            };
+            match found {
+                Ok(digest) => files.insert(path, digest),
+                Err(error) if error.kind() == io::ErrorKind::NotFound && presence == Presence::Optional => {}
+                Err(error) => return Err(unusable(&location, &error)),
+            }
         }
 
-        let mut source = File::open(source)?;
-        // An existing target may be a link to the source.
-        fs::remove_file(&target).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-        io::copy(&mut source, &mut File::create(target)?).map(drop)
+        source.copy_to(&files, folder, &Progress::silent()).map(drop).map_err(|FileError { path, error }| unusable(&path, &error))
     }
 }
 
 fn write(path: &Path, value: &impl serde::Serialize) -> Result<()> {
     let bytes = encode(value, Form::Readable).map_err(Diagnostic::internal)?;
-    create(path).and_then(|mut file| file.write_all(&bytes)).map_err(|error| unusable(path, &error))
+    let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, bytes));
+    written.map_err(|error| unusable(path, &error))
 }

@@ -10,8 +10,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::index::Outline;
 use crate::checkpoint::directory::{LOCK_FILE, TABLE_PREFIX, UNDO_FOLDER, manifest_name, shown_name};
+use crate::checkpoint::files::{FileSet, Folder, if_found, is_plain};
 use crate::checkpoint::manifest::{Form, Manifest, encode};
-use crate::checkpoint::remote::files::is_plain;
 use crate::checkpoint::remote::mirror::is_piece;
 use crate::checkpoint::remote::{LocalCopy, Say, cache, is_remote};
 use crate::checkpoint::revisions::hint_of_newest;
@@ -41,29 +41,9 @@ pub struct SavepointSource {
 #[derive(Debug)]
 pub struct PinnedCheckpoint {
     pub(super) checkpoint: StoredCheckpoint,
-    pub(super) files: Vec<PinnedFile>,
-}
-
-#[derive(Debug)]
-pub(super) struct PinnedFile {
     /// Relative to the job's directory.
-    pub path: String,
-    pub file: File,
-    pub bytes: u64,
-}
-
-impl PinnedFile {
-    /// `None` if the file is missing.
-    fn open(directory: &Path, path: &Path) -> Result<Option<Self>> {
-        match File::open(directory.join(path)).and_then(|file| Self::new(path, file)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            opened => opened.map(Some).map_err(|error| unusable(&directory.join(path), &error)),
-        }
-    }
-
-    fn new(path: &Path, file: File) -> io::Result<Self> {
-        Ok(Self { path: path.to_string_lossy().into_owned(), bytes: file.metadata()?.len(), file })
-    }
+    pub(super) files: FileSet,
+    pub(super) folder: Folder,
 }
 
 impl PinnedCheckpoint {
@@ -71,33 +51,47 @@ impl PinnedCheckpoint {
         // The usual soft limit of 1024 is too low for many cores. If it can't be raised, opening a file says so.
         let limit = getrlimit(Resource::Nofile);
         let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-        let directory = checkpoint.directory();
-        let open = |path: &PathBuf| {
-            PinnedFile::open(directory, path)?.ok_or_else(|| damaged(directory, &path.to_string_lossy(), "the file is missing"))
-        };
-        let files = checkpoint.files()?.iter().map(open).collect::<Result<_>>()?;
-        Ok(Self { checkpoint, files })
+
+        let folder = Folder::new(checkpoint.directory());
+        let mut this = Self { checkpoint, files: FileSet::default(), folder };
+        for path in this.checkpoint.files()? {
+            if !this.hold(&path)? {
+                return Err(damaged(this.checkpoint.directory(), &path.to_string_lossy(), "the file is missing"));
+            }
+        }
+        Ok(this)
+    }
+
+    /// Adds a file. Returns false if it is missing.
+    fn hold(&mut self, path: &Path) -> Result<bool> {
+        let name = path.to_string_lossy().into_owned();
+        let held =
+            if_found(self.folder.hold(&name)).map_err(|error| unusable(&self.checkpoint.directory().join(path), &error))?;
+        let Some(digest) = held else { return Ok(false) };
+        self.files.insert(name, digest);
+        Ok(true)
     }
 
     /// Adds what publishing has left on the volumes.
     fn with_files_of_sinks(mut self, is_running: bool) -> Result<Self> {
-        let directory = self.checkpoint.directory();
         let version = self.checkpoint.version();
         let manifest = encode(&Manifest::new(self.checkpoint.checkpoint()), Form::Readable).map_err(Diagnostic::internal)?;
         let marker = encode(&version, Form::Readable).map_err(Diagnostic::internal)?;
-        for volume in self.checkpoint.volumes() {
-            let relative = volume.strip_prefix(directory).unwrap_or(volume);
+        let volumes = self.checkpoint.volumes().to_vec();
+        for volume in &volumes {
+            let relative = self.checkpoint.relative(volume);
             let failed = |error: io::Error| unusable(volume, &error);
             for path in files_of_sinks(volume, version, is_running).map_err(failed)? {
                 // A marker vanishes when a later one is written.
-                self.files.extend(PinnedFile::open(directory, &relative.join(path))?);
+                self.hold(&relative.join(path))?;
             }
 
             // The manifest reaches the volumes one by one, and a marker without it would count as damage.
             for (name, bytes) in [(manifest_name(version), &manifest), (shown_name(version), &marker)] {
-                let path = relative.join(name.as_str());
-                if self.files.iter().all(|file| Path::new(&file.path) != path) {
-                    self.files.push(in_memory(bytes).and_then(|file| PinnedFile::new(&path, file)).map_err(failed)?);
+                let path = relative.join(name.as_str()).to_string_lossy().into_owned();
+                if self.files.get(&path).is_none() {
+                    let digest = in_memory(bytes).and_then(|file| self.folder.hold_as(&path, file)).map_err(failed)?;
+                    self.files.insert(path, digest);
                 }
             }
         }
@@ -106,13 +100,13 @@ impl PinnedCheckpoint {
     }
 
     pub(super) fn outline(&self) -> Outline {
-        let files = self.files.iter().map(|file| (file.path.clone(), file.bytes)).collect();
+        let files = self.files.lengths();
         Outline { files, ..Outline::new(self.checkpoint.job(), self.checkpoint.version(), self.checkpoint.time_us()) }
     }
 
     /// A file of its [outline](Self::outline).
-    pub(super) fn file(&self, path: &str) -> Result<&PinnedFile> {
-        self.files.iter().find(|file| file.path == path).ok_or_else(|| Diagnostic::internal(format!("{path} is not pinned")))
+    pub(super) fn file(&self, path: &str) -> Result<&File> {
+        self.folder.held(path).ok_or_else(|| Diagnostic::internal(format!("{path} is not pinned")))
     }
 
     /// The checkpoint.
@@ -124,13 +118,13 @@ impl PinnedCheckpoint {
     /// The number of its files.
     #[must_use]
     pub fn file_count(&self) -> usize {
-        self.files.len()
+        self.files.paths().count()
     }
 
     /// The size of its files.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.bytes).sum()
+        self.files.bytes()
     }
 }
 
