@@ -1,4 +1,4 @@
-//! Finds the state of a job that has no start order. Each definition and number of cores has a folder of its own: a changed job
+//! Finds the folder of a job that has no start order. Each definition and number of cores has a folder of its own: a changed job
 //! starts without state, and a reverted one resumes from its old checkpoints.
 
 use std::path::Path;
