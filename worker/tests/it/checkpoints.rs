@@ -164,8 +164,7 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
             "SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '10 ms';
              CREATE TABLE t (n BIGINT) WITH (connector = 'filesystem', path = '{}', format = 'csv', on_error = 'skip'{options});
              CREATE TABLE strict (n BIGINT) WITH (connector = 'datagen', 'number-of-rows' = '0');
-             CREATE MATERIALIZED VIEW v AS
-               SELECT n, count(*) / min(n) AS total FROM (SELECT n FROM t UNION ALL SELECT n FROM strict) GROUP BY n;",
+             CREATE MATERIALIZED VIEW v AS SELECT sum(1 / n) AS total FROM (SELECT n FROM t UNION ALL SELECT n FROM strict);",
             input.display()
         )
     };
@@ -175,10 +174,16 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
         crate::tiderace_with(&arguments, &sql(options))
     };
 
+    // The first checkpoints may precede the reader's first rows.
+    let knows_the_file = || {
+        let note = format!("{directory}/v{:020}-core-0.json", newest(folder.path()));
+        std::fs::read_to_string(note).is_ok_and(|note| note.contains("in.csv"))
+    };
+
     // Because of `strict`, the division stops the job at the zero, so each of its checkpoints has unread rows.
     write("1\n");
     let deadline = Instant::now() + PATIENCE;
-    while newest(folder.path()) == 0 {
+    while !knows_the_file() {
         let stopped = start("");
         assert!(stopped.exit == 3 && stopped.notes.contains("TR-2002") && Instant::now() < deadline, "{}", stopped.notes);
     }
