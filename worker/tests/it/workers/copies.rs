@@ -147,8 +147,12 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
 
     await_unread(&pods, 0, 1);
     await_unread(&pods, 2, 2);
+
+    // The return is at a new checkpoint, so the worker reads the changes in that one.
+    let warm_starts = |pods: &Pods| pods.log(1).matches("resuming from state that is already loaded").count();
+    let before = warm_starts(&pods);
     pods.start(1);
-    await_unread(&pods, 1, 1);
+    until("the worker to resume from the state that it has loaded", || holds(warm_starts(&pods) > before, pods.log(1)));
 }
 
 #[test]
