@@ -418,8 +418,10 @@ mod tests {
                 Err(error) => panic!("{error}"),
             };
 
+            // A restore that fails may have tried `write_beyond_budget` first.
+            let limit_bytes = budget_bytes + if is_crowded.is_none() { budget_bytes / BUDGET_PARTS } else { 0 };
             let peak_bytes = peak_bytes.load(Ordering::Relaxed);
-            assert!((budget_bytes / 2..=budget_bytes).contains(&peak_bytes), "{peak_bytes} of {budget_bytes}");
+            assert!((budget_bytes / 2..=limit_bytes).contains(&peak_bytes), "{peak_bytes} of {budget_bytes}");
             is_crowded
         };
 
