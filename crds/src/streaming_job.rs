@@ -482,6 +482,7 @@ pub struct Upgrade {
     /// The number of a checkpoint whose copies the job may resume from after most of its volumes were lost. The error TR-5003 names
     /// it. If the job has had a later checkpoint, the output since then repeats, and rows that webhooks have acknowledged are lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000_000_000_u64))]
     pub resume_from_copies: Option<u64>,
 
     /// Seconds within which the workers must become ready. After that the Stalled condition reports the cause, and the operator

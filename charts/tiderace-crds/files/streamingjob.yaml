@@ -862,6 +862,7 @@ spec:
                       The number of a checkpoint whose copies the job may resume from after most of its volumes were lost. The error TR-5003 names
                       it. If the job has had a later checkpoint, the output since then repeats, and rows that webhooks have acknowledged are lost.
                     format: int64
+                    maximum: 1000000000000000.0
                     minimum: 0.0
                     nullable: true
                     type: integer
