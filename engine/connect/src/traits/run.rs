@@ -282,6 +282,16 @@ pub struct RunCheckpoints {
     pub positions: Vec<Position>,
 }
 
+impl RunCheckpoints {
+    /// Whether the folder of any table that the job has or once had contains a file of this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn any_table_has(&self, file: &str) -> bool {
+        let folders = self.folder.parent().and_then(|volume| volume.read_dir().ok());
+        folders.into_iter().flatten().flatten().any(|folder| folder.path().join(file).exists())
+    }
+}
+
 /// The status of a source's or sink's connection to its external system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectorStatus {

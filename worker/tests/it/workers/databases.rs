@@ -305,6 +305,31 @@ fn postgres_tables_and_columns_are_known_by_identity() {
 }
 
 #[test]
+fn a_job_knows_its_slot_when_none_of_its_tables_resumes() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2);
+         CREATE PUBLICATION copy FOR ALL TABLES WITH (publish_via_partition_root)",
+    );
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+    let start = || site.start("run job.sql --checkpoint-dir state --cores 1 --set checkpoint.interval=300ms");
+    let rows = |table: &str, values: &str| in_lake(&site, &format!("ice/copy/{table}"), values);
+
+    let mut job = start();
+    job.until("the copy", || rows("t", "id") == ["1", "2"]);
+    source.sql("INSERT INTO t VALUES (3)");
+    job.until("a change", || rows("t", "id") == ["1", "2", "3"]);
+    job.stop();
+
+    source.sql(
+        "DELETE FROM t WHERE id = 2; ALTER TABLE t ADD v int DEFAULT 7;
+         CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (4)",
+    );
+    start().until("both tables", || rows("t", "id, v") == ["1|7", "3|7"] && rows("a", "id") == ["4"]);
+}
+
+#[test]
 fn the_log_tells_a_migrated_mysql_table_from_a_new_one() {
     let Some(source) = Server::mysql() else { return };
     let site = Site::new();

@@ -1,6 +1,6 @@
 //! The thread that talks to the server for the sources of a group, and reconnects at its last offsets.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -420,14 +420,12 @@ impl Lane {
             return existing.map(drop).ok_or_else(|| setup::no_slot(slot));
         }
 
-        // Covers a crash between the slot's creation and the first checkpoint.
-        let folder = self.run.checkpoints.as_ref().map(|checkpoints| &checkpoints.folder);
-
-        let marker: Option<PathBuf> =
-            folder.filter(|folder| **folder != PathBuf::new()).map(|folder| folder.join(format!("slot-{slot}")));
+        // Covers a crash between the slot's creation and the first checkpoint, and an edit after which no table resumes.
+        let marker = format!("slot-{slot}");
+        let checkpoints = self.run.checkpoints.as_ref().filter(|checkpoints| !checkpoints.folder.as_os_str().is_empty());
         if let Some(existing) = existing
             && !self.has_claimed
-            && !marker.as_ref().is_some_and(|marker| marker.exists())
+            && !checkpoints.is_some_and(|checkpoints| checkpoints.any_table_has(&marker))
         {
             let is_own = match publication::comment(sql, settings)? {
                 Some(found) if self.run.has_other_revisions || found == comment || found == CREATED_HERE => true,
@@ -453,8 +451,9 @@ impl Lane {
         }
 
         self.has_claimed = true;
-        if let Some(marker) = marker {
-            let written = marker.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(&marker, ""));
+        if let Some(checkpoints) = checkpoints {
+            let marker = checkpoints.folder.join(marker);
+            let written = std::fs::create_dir_all(&checkpoints.folder).and_then(|()| std::fs::write(&marker, ""));
             written.map_err(|e| Diagnostic::new(Code::CheckpointFailed, format!("cannot write {}: {e}", marker.display())))?;
         }
 
