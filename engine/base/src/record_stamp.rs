@@ -64,9 +64,14 @@ pub struct RowImage {
     pub position: Option<LogPosition>,
     /// No delete will come for the key's previous row, as with a snapshot, or an update without its old row.
     pub overwrites: bool,
+    /// The record's database may let a key have two rows within a transaction.
+    pub is_deferrable: bool,
 }
 
 impl RowImage {
+    const OVERWRITES: u8 = 1;
+    const IS_DEFERRABLE: u8 = 2;
+
     /// The length of an encoded image.
     pub const BYTES: usize = 9 + LogPosition::BYTES;
 
@@ -80,7 +85,9 @@ impl RowImage {
     #[must_use]
     pub fn with_source(self, [transaction, lsn, committed_ms]: [Option<i64>; 3]) -> Self {
         let position = lsn.zip(committed_ms).map(|(lsn, committed_ms)| LogPosition { lsn, committed_ms });
-        Self { transaction: transaction.unwrap_or(0) as u32, position, ..self }
+        // The databases whose records have a time but no `txId`, such as MySQL, check a key after each row.
+        let is_deferrable = transaction.is_some() || committed_ms.is_none();
+        Self { transaction: transaction.unwrap_or(0) as u32, position, is_deferrable, ..self }
     }
 
     /// Its form in a column.
@@ -89,7 +96,7 @@ impl RowImage {
         let mut bytes = [0; Self::BYTES];
         bytes[..4].copy_from_slice(&self.hash.to_le_bytes());
         bytes[4..8].copy_from_slice(&self.transaction.to_le_bytes());
-        bytes[8] = u8::from(self.overwrites);
+        bytes[8] = u8::from(self.overwrites) * Self::OVERWRITES + u8::from(self.is_deferrable) * Self::IS_DEFERRABLE;
         if let Some(position) = self.position {
             bytes[9..].copy_from_slice(&position.encode());
         }
@@ -99,11 +106,18 @@ impl RowImage {
     /// Reads the image after the stamp at the start of `bytes`.
     #[must_use]
     pub fn after_stamp(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; Self::BYTES] = bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
+        Self::decode(bytes.get(RecordStamp::BYTES..)?)
+    }
+
+    /// Reads the image at the start of `bytes`.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes: &[u8; Self::BYTES] = bytes.first_chunk()?;
         Some(Self {
             hash: u32::from_le_bytes(*bytes.first_chunk()?),
             transaction: u32::from_le_bytes(*bytes[4..].first_chunk()?),
-            overwrites: bytes[8] != 0,
+            overwrites: bytes[8] & Self::OVERWRITES != 0,
+            is_deferrable: bytes[8] & Self::IS_DEFERRABLE != 0,
             position: LogPosition::decode(&bytes[9..]),
         })
     }

@@ -1,4 +1,4 @@
-//! Makes a copy of a changelog right although its producer repeats changes, and keeps nothing between epochs.
+//! Makes a copy of a changelog right although its producer repeats changes, without keeping its rows.
 //!
 //! A sink adds up the changes of an epoch, so it takes `-a +a` for no change. But if that delete is a repeat, the target lacks
 //! the row. A repeat ends with the key's newest change, so the order within the partition tells which row the key has.
@@ -7,25 +7,28 @@ use arrow::array::{Array, AsArray, BinaryViewArray};
 use arrow::datatypes::SchemaRef;
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
 
-use super::DELETE_BY_KEY;
+use super::key_changes::{KeyChanges, Row};
+use super::recent_inserts::RecentInserts;
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::{Diagnostic, Result};
+use crate::error::Result;
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
-use crate::state::migrate::EmptyBetweenEpochs;
-use crate::state::{Due, RowFormat, Rows, Tables, Timers, stateful};
+use crate::state::{Due, RowFormat, Rows, Tables, Timers};
 use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 
-/// How many rows a key has at most. A deferred constraint gives it two, and a repeat of its changes a few more.
-const CURRENT_MAX: usize = 4;
-
-/// Input: rows with a stamp in the last column, in the order of their partitions. Output at each mark: for each key and
-/// partition, the retraction of the row from before the epoch, and the row that was inserted last and not deleted.
+/// Input: rows with a stamp in the last column, routed by the key and in the order of their partitions. Output at each mark: for
+/// each key and partition, the retraction of the row from before the epoch, and the row that was inserted last and not deleted.
 #[derive(Debug)]
 pub struct LastChanges {
     tables: Tables,
     /// The [`KeyChanges`] of each key and partition.
     changed: Timers,
+    recent: RecentInserts,
+    /// Numbers the changes. It keeps up with the clock, so that it also grows from one run to the next.
+    number: i64,
+    has_only_key: bool,
+    /// The names of the key's columns, until they have been in a warning.
+    unreported_key: Option<String>,
     codec: KeyCodec,
     format: RowFormat,
     keys: Keys,
@@ -39,9 +42,15 @@ impl LastChanges {
     /// `output` has the columns without the stamp, and the primary key `key`.
     pub fn new(output: &SchemaRef, key: &[usize], node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
+        let names: Vec<&str> = key.iter().map(|at| output.field(*at).name().as_str()).collect();
+
         Ok(Self {
             changed: tables.timers("changed keys", 1),
+            recent: RecentInserts::new(&mut tables),
             tables,
+            number: 0,
+            has_only_key: output.fields().len() == key.len(),
+            unreported_key: Some(names.join(", ")),
             codec: KeyCodec::new(output, key)?,
             format: RowFormat::new(output)?,
             keys: Keys::default(),
@@ -54,15 +63,23 @@ impl LastChanges {
 }
 
 impl Operator for LastChanges {
-    stateful!();
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn moves_by_vnode(&self) -> bool {
+        true
+    }
 
     fn on_delta(&mut self, _port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
         let stamps = batch.rows.remove_column(batch.rows.num_columns() - 1);
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
+        self.number = self.number.max(cx.time_us);
 
         for (at, values) in self.rows.iter().enumerate() {
             let (stamp, image) = stamp_of(stamps.as_binary_view(), at);
+            let row = Row { image, time_ms: stamp.time_ms, values };
             let hash = self.keys.hashes[at];
             self.key.clear();
             self.key.extend(self.keys.key(at));
@@ -70,18 +87,24 @@ impl Operator for LastChanges {
 
             let mut changes = match self.changed.get(cx.shard, 0, hash, &self.key) {
                 Some(stored) => KeyChanges::decode(stored)?,
-                None => KeyChanges { first_record: stamp.value_hash, ..KeyChanges::default() },
+                None => KeyChanges::new(&stamp, &row, self.recent.take(cx.shard, hash, &self.key)),
             };
-            changes.has_several_records |= changes.first_record != stamp.value_hash;
-            let row = Row { hash: image.hash, transaction: image.transaction, values };
-            if batch.weights.get(at) < 0 {
-                changes.delete(row);
-            } else {
-                changes.insert(row, image.overwrites);
-            }
+            self.number += 1;
+            changes.begin_change(&stamp, &row, self.number);
 
+            let mut had_two_rows = false;
+            if batch.weights.get(at) < 0 {
+                had_two_rows = changes.delete(row, self.has_only_key);
+            } else {
+                changes.insert(row);
+            }
             changes.encode(&mut self.stored);
             self.changed.set(cx.shard, 0, hash, &self.key, &self.stored);
+
+            self.recent.observe(stamp.partition, &image, had_two_rows);
+            if let Some(key) = self.unreported_key.take_if(|_| had_two_rows) {
+                warn_of_deferrable_key(&key);
+            }
         }
 
         Ok(())
@@ -92,21 +115,27 @@ impl Operator for LastChanges {
 
         self.rows.clear();
         let mut weights = Vec::with_capacity(2 * self.due.len());
-        for stored in self.due.values.iter() {
-            for (row, weight) in KeyChanges::decode(stored)?.result().into_iter().flatten() {
+        for (at, stored) in self.due.values.iter().enumerate() {
+            let changes = KeyChanges::decode(stored)?;
+            for (row, weight) in changes.result().into_iter().flatten() {
                 self.rows.push(row.values);
                 weights.push(weight);
+            }
+
+            let key = self.due.keys.key(at);
+            let partition = key.last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            if let Some(row) = changes.displacing_row().filter(|row| self.recent.is_unfinished(partition, row)) {
+                self.recent.insert(cx.shard, self.due.keys.hashes[at], key, changes.number, &row);
             }
         }
 
         if !weights.is_empty() {
             out.emit(PORT_MAIN, DeltaBatch::new(self.format.decode(self.rows.iter())?, Weights::from_vec(weights)));
         }
+        let has_more = self.recent.forget_oldest(cx.shard) || has_more;
         Ok(if has_more { Progress::More } else { Progress::Done })
     }
 }
-
-impl EmptyBetweenEpochs for LastChanges {}
 
 /// The rows that a test gives a table have neither.
 fn stamp_of(stamps: &BinaryViewArray, at: usize) -> (RecordStamp, RowImage) {
@@ -114,130 +143,97 @@ fn stamp_of(stamps: &BinaryViewArray, at: usize) -> (RecordStamp, RowImage) {
     (RecordStamp::decode(bytes).unwrap_or_default(), RowImage::after_stamp(bytes).unwrap_or_default())
 }
 
-/// The sink's columns of a row, with the hash and transaction of its [`RowImage`].
-#[derive(Clone, Copy, Default)]
-struct Row<'a> {
-    hash: u32,
-    transaction: u32,
-    values: &'a [u8],
+#[cold]
+fn warn_of_deferrable_key(key: &str) {
+    tracing::warn!(
+        key,
+        hint = "SET 'table.exec.source.cdc-events-duplicate' = 'true', so that the job keeps the last row of each key",
+        "a key of a copied topic had two rows within a transaction. The copy has kept the right one, but could not have if they \
+         had been equal, or if the later one had been deleted"
+    );
 }
 
-impl<'a> Row<'a> {
-    fn is_same(&self, other: &Self) -> bool {
-        self.hash == other.hash && self.values == other.values
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Arc;
+
+    use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+    use arrow::datatypes::Int64Type;
+    use tiderace_storage::{Shard, ShardOptions};
+
+    use super::super::recent_inserts::RECENT_INSERTS_MAX;
+    use super::*;
+    use crate::ids::{CoreId, Epoch};
+    use crate::{RowAccounts, Watermark};
+
+    /// The weight, the key, the value and the transaction.
+    type Change = (i64, i64, i64, i64);
+
+    fn batch(changes: &[Change], first_lsn: i64) -> DeltaBatch {
+        let stamps = changes.iter().zip(first_lsn..).map(|((_, key, value, transaction), lsn)| {
+            let mut stamp = RecordStamp::default();
+            stamp.value_hash = lsn as u32;
+            let image = RowImage::of(format!("{key} {value}").as_bytes());
+            [&stamp.encode()[..], &image.with_source([*transaction, lsn, *transaction].map(Some)).encode()].concat()
+        });
+
+        let rows = RecordBatch::try_from_iter([
+            ("key", Arc::new(Int64Array::from_iter_values(changes.iter().map(|change| change.1))) as ArrayRef),
+            ("value", Arc::new(Int64Array::from_iter_values(changes.iter().map(|change| change.2)))),
+            ("stamp", Arc::new(BinaryViewArray::from_iter_values(stamps))),
+        ]);
+        DeltaBatch::new(rows.unwrap(), Weights::from_vec(changes.iter().map(|change| change.0).collect()))
     }
 
-    /// An equal row of a later transaction is a second one, under a deferred constraint.
-    fn repeats(&self, earlier: &Self) -> bool {
-        self.is_same(earlier) && self.transaction.wrapping_sub(earlier.transaction).cast_signed() <= 0
-    }
+    /// Returns the keys that the last epoch deletes, and how many rows are remembered after it.
+    fn run(epochs: &[&[Change]]) -> (Vec<i64>, usize) {
+        let schema = Arc::new(batch(epochs[0], 1).rows.schema().project(&[0, 1]).unwrap());
+        let mut operator = LastChanges::new(&schema, &[0], NodeId(0)).unwrap();
+        let shard = &mut Shard::new(ShardOptions { budget_bytes: 64 << 20 });
+        let rows = &mut RowAccounts::default();
+        let mark = EpochMark { epoch: Epoch(1), time_us: 0, watermark: Watermark::MIN, last: false };
+        let mut cx =
+            OpCx { shard, core: CoreId(0), epoch: mark.epoch, watermark: mark.watermark, time_us: 0, may_wait: true, rows };
 
-    fn encode(&self, bytes: &mut Vec<u8>) {
-        for number in [self.hash, self.transaction, self.values.len() as u32] {
-            bytes.extend(number.to_le_bytes());
-        }
-        bytes.extend(self.values);
-    }
-
-    fn take(bytes: &mut &'a [u8]) -> Option<Self> {
-        let hash = take_number(bytes)?;
-        let transaction = take_number(bytes)?;
-        let length = take_number(bytes)?;
-        Some(Self { hash, transaction, values: bytes.split_off(..length as usize)? })
-    }
-}
-
-fn take_number(bytes: &mut &[u8]) -> Option<u32> {
-    bytes.split_off(..4)?.try_into().ok().map(u32::from_le_bytes)
-}
-
-/// What one partition has done to a key in this epoch.
-#[derive(Default)]
-struct KeyChanges<'a> {
-    /// The hash of the first record's value.
-    first_record: u32,
-    has_several_records: bool,
-    /// The first deleted row that this epoch has not inserted, or else the last one that it has.
-    deleted: Option<Row<'a>>,
-    is_deleted_row_older: bool,
-    /// The rows that are inserted and not deleted, the latest last.
-    current: [Row<'a>; CURRENT_MAX],
-    current_count: usize,
-}
-
-impl<'a> KeyChanges<'a> {
-    fn current(&self) -> &[Row<'a>] {
-        &self.current[..self.current_count]
-    }
-
-    fn remove(&mut self, at: usize) {
-        self.current[at..].rotate_left(1);
-        self.current_count -= 1;
-    }
-
-    fn insert(&mut self, row: Row<'a>, overwrites: bool) {
-        if overwrites {
-            self.current_count = 0;
-        }
-        if let Some(at) = self.current().iter().rposition(|earlier| row.repeats(earlier)) {
-            self.remove(at);
-        }
-        if self.current_count == CURRENT_MAX {
-            self.remove(0);
+        let mut out = Output::default();
+        let mut lsn = 1;
+        for changes in epochs {
+            out = Output::default();
+            operator.on_delta(0, batch(changes, lsn), &mut cx, &mut out).unwrap();
+            while operator.on_mark(&mark, &mut cx, &mut out).unwrap() == Progress::More {}
+            lsn += changes.len() as i64;
         }
 
-        self.current[self.current_count] = row;
-        self.current_count += 1;
+        let mut deleted = Vec::new();
+        for (_, batch) in &out.batches {
+            let keys = batch.rows.column(0).as_primitive::<Int64Type>();
+            deleted.extend((0..keys.len()).filter(|at| batch.weights.get(*at) < 0).map(|at| keys.value(at)));
+        }
+        (deleted, operator.recent.len(cx.shard))
     }
 
-    fn delete(&mut self, row: Row<'a>) {
-        // The image of a row changes when its table gains a column.
-        let same = self.current().iter().rposition(|current| current.is_same(&row));
-        let inserted = same.or_else(|| self.current().iter().rposition(|current| current.values == row.values));
-        if let Some(at) = inserted {
-            self.remove(at);
-        }
-
-        if !self.is_deleted_row_older {
-            self.deleted = Some(row);
-            self.is_deleted_row_older = inserted.is_none();
-        }
+    #[test]
+    fn only_the_inserts_of_an_unfinished_transaction_are_remembered() {
+        assert_eq!(run(&[&[(1, 1, 5, 1), (1, 2, 5, 1), (1, 3, 5, 2)]]), (vec![], 1));
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(-1, 2, 7, 1)]]), (vec![], 1));
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(-1, 2, 5, 1)]]), (vec![2], 0));
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(-1, 2, 7, 2)]]), (vec![2], 0));
     }
 
-    /// The changes for the sink, with their weights.
-    fn result(&self) -> [Option<(Row<'a>, i64)>; 2] {
-        let old = self.deleted.filter(|_| self.is_deleted_row_older);
-        match (old, self.current().last().copied()) {
-            // Only a single update shows that the target has this row already.
-            (Some(old), Some(new)) if old.values == new.values => [None, self.has_several_records.then_some((new, 1))],
-            (None, None) => [self.deleted.map(|row| (row, DELETE_BY_KEY)), None],
-            (old, new) => [old.map(|row| (row, -1)), new.map(|row| (row, 1))],
-        }
+    #[test]
+    fn a_row_that_comes_and_goes_in_one_transaction_leaves_the_sink_alone() {
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(1, 2, 5, 2), (-1, 2, 5, 2)]]), (vec![], 0));
+        assert_eq!(run(&[&[(1, 2, 5, 1), (-1, 2, 5, 2)]]), (vec![2], 0));
+        // The producer has repeated an insert that the sink has.
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(1, 2, 5, 1), (-1, 2, 5, 1)]]), (vec![2], 0));
     }
 
-    fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.clear();
-        bytes.extend(self.first_record.to_le_bytes());
-        bytes.extend([self.has_several_records, self.deleted.is_some(), self.is_deleted_row_older].map(u8::from));
-        for row in self.deleted.iter().chain(self.current()) {
-            row.encode(bytes);
-        }
-    }
-
-    fn decode(bytes: &'a [u8]) -> Result<Self> {
-        Self::try_decode(bytes).ok_or_else(|| Diagnostic::internal("the changes of a key are damaged"))
-    }
-
-    fn try_decode(mut bytes: &'a [u8]) -> Option<Self> {
-        let first_record = take_number(&mut bytes)?;
-        let [has_several_records, has_deleted, is_deleted_row_older] = bytes.split_off(..3)?.first_chunk()?.map(|flag| flag != 0);
-        let deleted = if has_deleted { Some(Row::take(&mut bytes)?) } else { None };
-
-        let mut changes = Self { first_record, has_several_records, deleted, is_deleted_row_older, ..Self::default() };
-        while !bytes.is_empty() {
-            *changes.current.get_mut(changes.current_count)? = Row::take(&mut bytes)?;
-            changes.current_count += 1;
-        }
-        Some(changes)
+    #[test]
+    fn a_transaction_exceeds_the_limit_only_if_it_displaces_rows() {
+        let count = RECENT_INSERTS_MAX + 10;
+        let inserts = Vec::from_iter((0..count as i64).map(|key| (1, key, 5, 1)));
+        assert_eq!(run(&[&inserts, &[(-1, 10, 7, 1)]]), (vec![], RECENT_INSERTS_MAX));
+        assert_eq!(run(&[&[(1, -1, 5, 1), (-1, -1, 7, 1)], &inserts, &[(-1, 0, 7, 1)]]), (vec![], count + 1));
     }
 }

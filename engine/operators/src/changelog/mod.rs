@@ -2,8 +2,10 @@
 
 mod deleted_keys;
 mod displacement;
+mod key_changes;
 mod last_changes;
 mod newest_record;
+mod recent_inserts;
 mod restore_metadata;
 mod row_times;
 mod unchanged;

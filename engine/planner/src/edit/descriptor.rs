@@ -159,7 +159,7 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::WindowAssign { input: _, time, spec } => return Described::Step(first.with_windows(*time, *spec, schema)),
         // Its state goes with that of the `UpsertNormalize` behind it.
         StreamOp::UpsertOrder(plan) => return Described::Step(without_column(first, plan.stamps)),
-        // It is empty at a checkpoint, and drops the column of stamps.
+        // It may always start empty, and drops the column of stamps.
         StreamOp::LastChanges { .. } => {
             let columns = first.columns[..schema.fields().len()].into();
             return Described::Step(Flow { columns, ..first });

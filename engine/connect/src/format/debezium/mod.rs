@@ -407,7 +407,10 @@ impl LineDecoder for DebeziumLines {
     fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
         let envelope = self.envelope(text)?;
         let source = envelope.source.and_then(|source| members(source, ["txId", "lsn", "ts_ms"], &mut self.scratch).ok());
-        let source = source.unwrap_or_default().map(|number| number?.parse().ok());
+        let [transaction, lsn, committed_ms] = source.unwrap_or_default();
+        let number = |text: Option<&str>| text?.parse().ok();
+        // Oracle's `txId` is a text.
+        let source = [transaction.and(number(transaction).or(Some(0))), number(lsn), number(committed_ms)];
 
         let old_row = envelope.before.filter(|_| matches!(envelope.op, Some("\"u\"" | "\"d\"")));
         if let Some(old_row) = old_row {

@@ -17,12 +17,23 @@ const HISTORIES: usize = 400;
 /// The columns `status` and `version`, of which no job reads the second.
 type Row = (&'static str, usize);
 
+/// What a transaction may do with the keys of a table.
+#[derive(Clone, Copy, PartialEq)]
+enum Keys {
+    StayUnique,
+    /// Rows that differ swap their keys. All commits are in one millisecond, so that those of several histories can interleave.
+    Swap,
+    /// Equal rows swap too, and a row may move to an occupied key and back.
+    MoveFreely,
+}
+
 /// Two keys of a table, and the events of their changes.
 #[derive(Default)]
 struct History {
     rows: BTreeMap<usize, Row>,
     events: Vec<Value>,
     transaction: usize,
+    committed_ms: usize,
 }
 
 fn below(rng: &mut TestRng, end: usize) -> usize {
@@ -30,14 +41,14 @@ fn below(rng: &mut TestRng, end: usize) -> usize {
 }
 
 impl History {
-    /// With `is_deferred`, a key may have two rows within a transaction.
-    fn random(rng: &mut TestRng, first_id: usize, is_deferred: bool) -> Self {
+    fn random(rng: &mut TestRng, first_id: usize, keys: Keys) -> Self {
         let mut history = Self::default();
-        let has_versions = below(rng, 2) == 0;
+        let has_versions = below(rng, 2) == 0 || keys == Keys::Swap;
         for transaction in 1..=2 + below(rng, 6) {
             history.transaction = transaction;
-            if is_deferred && history.rows.len() == 2 && below(rng, 3) > 0 {
-                history.move_keys(rng, first_id);
+            history.committed_ms = if keys == Keys::Swap { 1 } else { transaction };
+            if keys != Keys::StayUnique && history.rows.len() == 2 && below(rng, 3) > 0 {
+                history.move_keys(first_id, below(rng, 2) == 0 || keys == Keys::Swap);
                 continue;
             }
 
@@ -62,13 +73,13 @@ impl History {
     }
 
     /// Swaps the two rows, or moves the first to the other key and back.
-    fn move_keys(&mut self, rng: &mut TestRng, first_id: usize) {
+    fn move_keys(&mut self, first_id: usize, is_swap: bool) {
         let second_id = first_id + 1;
         let mut moved = self.rows[&first_id];
         self.log(first_id, Some(moved), None);
         self.log(second_id, None, Some(moved));
 
-        if below(rng, 2) == 0 {
+        if is_swap {
             moved = self.rows.insert(second_id, moved).unwrap();
             self.rows.insert(first_id, moved);
         }
@@ -83,7 +94,7 @@ impl History {
             _ => "u",
         };
         let row = |row: Option<Row>| row.map(|(status, version)| json!({ "id": id, "status": status, "version": version }));
-        let source = json!({ "txId": self.transaction, "lsn": self.events.len() + 1, "ts_ms": self.transaction });
+        let source = json!({ "txId": self.transaction, "lsn": self.events.len() + 1, "ts_ms": self.committed_ms });
         self.events.push(json!({ "op": op, "before": row(old), "after": row(new), "source": source }));
     }
 
@@ -94,8 +105,8 @@ impl History {
     }
 }
 
-fn histories(rng: &mut TestRng, is_deferred: bool) -> Vec<History> {
-    (0..HISTORIES).map(|at| History::random(rng, 2 * at, is_deferred)).collect()
+fn histories(rng: &mut TestRng, keys: Keys) -> Vec<History> {
+    (0..HISTORIES).map(|at| History::random(rng, 2 * at, keys)).collect()
 }
 
 fn final_rows(histories: &[History], statuses: &[&str]) -> Vec<String> {
@@ -126,15 +137,24 @@ fn copied(name: &str, query: &str, rounds: Vec<Vec<(usize, Value)>>) -> Vec<Stri
     select(&SHARED.table(TARGET, &target, &[BOUNDED]), "SELECT * FROM copy", 1)
 }
 
+/// A name for the topics, the query, and the statuses that it keeps.
+const COPIES: [(&str, &str, &[&str]); 2] =
+    [("all", "SELECT * FROM t", &["open", "held"]), ("open", "SELECT id, lower(status) FROM t WHERE status = 'open'", &["open"])];
+
 #[test]
 fn a_copy_has_the_rows_of_its_table() {
+    copies_follow_random_histories("repeats", Keys::StayUnique);
+}
+
+#[test]
+fn a_copy_has_the_rows_of_a_table_whose_keys_are_swapped() {
+    copies_follow_random_histories("repeats-swapped", Keys::Swap);
+}
+
+fn copies_follow_random_histories(prefix: &str, keys: Keys) {
     let mut rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let copies: [(&str, &str, &[&str]); 2] = [
-        ("repeats-all", "SELECT * FROM t", &["open", "held"]),
-        ("repeats-open", "SELECT id, lower(status) FROM t WHERE status = 'open'", &["open"]),
-    ];
-    for (name, query, statuses) in copies {
-        let histories = histories(&mut rng, false);
+    for (name, query, statuses) in COPIES {
+        let histories = histories(&mut rng, keys);
         let mut rounds = vec![Vec::new(); 3];
         for (at, history) in histories.iter().enumerate() {
             let mut round = 0;
@@ -143,17 +163,24 @@ fn a_copy_has_the_rows_of_its_table() {
                 rounds[round].push((at % 2, event));
             }
         }
-        assert_eq!(copied(name, query, rounds), final_rows(&histories, statuses), "{query}");
+        assert_eq!(copied(&format!("{prefix}-{name}"), query, rounds), final_rows(&histories, statuses), "{query}");
     }
 }
 
 #[test]
 fn a_copy_keeps_the_row_that_has_replaced_a_deleted_one() {
-    let insert = |status: &str| json!({ "op": "c", "after": { "id": 1, "status": status } });
-    let delete = |status: &str| json!({ "op": "d", "before": { "id": 1, "status": status } });
-    // These are sent as one batch, which a tick doesn't split.
-    let rounds = vec![vec![(0, insert("open"))], vec![(0, insert("held")), (0, delete("open"))]];
-    assert_eq!(copied("repeats-replaced", "SELECT * FROM t", rounds), ["1 held"]);
+    let insert = |id: i32, status: &str| (0, json!({ "op": "c", "after": { "id": id, "status": status } }));
+    let delete = |id: i32, status: &str| (0, json!({ "op": "d", "before": { "id": id, "status": status } }));
+    // The old row of 1 is deleted in the tick of the new one, and that of 2 in the next run.
+    let rounds = vec![
+        vec![insert(1, "held"), insert(2, "held")],
+        vec![insert(1, "open"), delete(1, "held"), insert(2, "open")],
+        vec![delete(2, "held")],
+    ];
+
+    for (name, query, _) in COPIES {
+        assert_eq!(copied(&format!("repeats-replaced-{name}"), query, rounds.clone()), ["1 open", "2 open"], "{query}");
+    }
 }
 
 #[test]
@@ -161,7 +188,7 @@ fn positions_in_the_log_tell_repeats_under_a_deferred_constraint() {
     let mut rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let topic = "repeats-deferred";
     SHARED.topic(topic, 1);
-    let histories = histories(&mut rng, true);
+    let histories = histories(&mut rng, Keys::MoveFreely);
     send(topic, histories.iter().flat_map(|history| history.sent(&mut rng)).map(|event| (0, event)));
 
     let table = SHARED.table(SOURCE, topic, &[DEBEZIUM, BOUNDED]);

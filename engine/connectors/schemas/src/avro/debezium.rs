@@ -299,6 +299,8 @@ impl RowReader for ChangeReader {
         let source = row("source").map(|(field, bytes)| split_fields(types, field.kind, bytes)).transpose()?;
         let source = ["txId", "lsn", "ts_ms"].map(|name| match datum(types, named(source.as_ref()?, name)?) {
             Some(Datum::Int(number)) => Some(number),
+            // As with Oracle.
+            Some(Datum::Text(_)) if name == "txId" => Some(0),
             _ => None,
         });
         // `before` and `after` may be different branches of their unions.

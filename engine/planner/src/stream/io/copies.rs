@@ -1,6 +1,6 @@
 //! Plans a copy of a topic whose producer may repeat changes: a filter and a projection into a table with the same key.
 //!
-//! Other readers of such a topic keep the last row of each key. A copy keeps no state, and takes each key's last change.
+//! Other readers of such a topic keep the last row of each key. A copy keeps no rows, and takes each key's last change.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use crate::bind::context::{Leaf, LeafKind};
 use crate::bind::table::PlannedTable;
 use crate::error::Result;
 use crate::expr::plans::peel;
+use crate::expr::unqualified;
 use crate::runtime::graph::Route;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
@@ -42,18 +43,28 @@ pub(super) fn stamps_of(builder: &Builder<'_>, stream: &Stream) -> Option<usize>
 /// Materializes `stream` and reduces it to the last change of each `key`.
 pub(super) fn last_changes(builder: &mut Builder<'_>, stream: Stream, stamps: usize, key: &[usize]) -> Result<Stream> {
     let columns = stream.schema.clone();
-    let roles = stream.roles.clone();
-    let shown = stream.shown.clone();
     let (stamped, _) = through_steps(builder, stream, vec![stamps]).map_err(|e| builder.refuse(&e))?;
     let stamped = builder.materialize(stamped)?;
 
-    let schema = Arc::new(Schema::new(&builder.plan[stamped.node].schema.fields()[..roles.len()]));
+    let stream = last_changes_of_stamped(builder, &stamped, key)?;
+    Ok(Stream { schema: columns.clone(), base: columns, ..stream })
+}
+
+/// The same for a materialized stream whose last column has the stamps.
+pub(super) fn last_changes_of_stamped(builder: &mut Builder<'_>, stamped: &Stream, key: &[usize]) -> Result<Stream> {
+    let width = stamped.roles.len() - 1;
+    let shown = &stamped.shown[..width];
+    let schema = Arc::new(Schema::new(&builder.plan[stamped.node].schema.fields()[..width]));
+    let columns = unqualified(&schema).map_err(|e| builder.refuse(&e))?;
+
     let info = NodeInfo::default()
         .changes(stamped.kind)
         .keys(key.iter().map(|at| shown[*at].clone()).collect())
-        .shown(&shown)
+        .shown(shown)
         .detail("takes the last change of each key in a tick, as the producer may repeat changes");
-    let edge = Edge { from: stamped.node, port: stamped.port, route: Route::Local };
+    let edge = Edge { from: stamped.node, port: stamped.port, route: Route::Hash(key.to_vec()) };
     let node = builder.add(StreamOp::LastChanges { key: key.to_vec() }, vec![edge], schema, info);
-    Ok(Stream { unique_keys: vec![key.to_vec()], ..Stream::behind(node, columns, roles, stamped.kind, stamped.has_watermark) })
+
+    let stream = Stream::behind(node, columns, stamped.roles[..width].to_vec(), stamped.kind, stamped.has_watermark);
+    Ok(Stream { unique_keys: vec![key.to_vec()], partitioned_at: Some((node, key.to_vec())), ..stream })
 }

@@ -19,7 +19,7 @@ use super::{copies, local_times, row_keys};
 use crate::bind::time::TimeRules;
 use crate::connect::ChangelogMode;
 use crate::error::{Result, Span};
-use crate::expr::{column_at, plain_column, unqualified};
+use crate::expr::{self, column_at, plain_column, unqualified};
 use crate::ids::NodeId;
 use crate::operators::changelog::SinkInput;
 use crate::operators::expiry::ExpiryPlan;
@@ -206,6 +206,10 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
         }
     }
 
+    // `LastChanges` passes on the deletes of unknown rows too, unless a filter has dropped them.
+    let is_copy = matches!(builder.plan[rows.stream.node].op, StreamOp::LastChanges { .. });
+    deletes.retain(|deletes| !is_copy || deletes.origin.is_filtered);
+
     // A sink takes a key without a net change in the epoch for one without a row, which only holds for these plans.
     let is_direct = deletes.iter().all(|deletes| deletes.is_exact && !deletes.includes_upserts)
         && (deletes.is_empty() || all_upstream(builder, rows.stream.node, is_prompt));
@@ -231,7 +235,8 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
     let schema: SchemaRef = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let mut by_key = Vec::new();
     for deletes in &deletes {
-        by_key.push(deleted_in_source(builder, deletes, &schema, &key)?);
+        let find = if is_copy { deleted_in_copied_source } else { deleted_in_source };
+        by_key.push(find(builder, deletes, &schema, &key)?);
     }
 
     let mut stream = rows.stream.clone();
@@ -342,15 +347,34 @@ fn deleted_in_source(builder: &mut Builder<'_>, deletes: &Deletes, schema: &Sche
     let columns = match plain {
         Some(columns) if deletes.origin.filters.is_empty() => columns,
         _ => {
-            let filtered = deletes.origin.filters.iter().fold(source, Stream::filter);
-            let names: Vec<String> = (0..key.len()).map(|at| format!("__key{at}")).collect();
-            source = builder.columns(filtered, deletes.key.clone(), &names)?;
-            // A key that can't be computed is in no target. The query reports it, unless it filters the row out.
-            builder.plan[source.node].policy = RowPolicy::Skip;
+            source = key_columns(builder, deletes, Vec::new())?;
             (0..key.len()).collect()
         }
     };
     Ok(deleted_keys(builder, &source, columns, deletes.includes_upserts, schema, key))
+}
+
+/// The same for a copy, in which the delete of a row that another one has replaced must leave the key.
+fn deleted_in_copied_source(builder: &mut Builder<'_>, deletes: &Deletes, schema: &SchemaRef, key: &[usize]) -> Result<NodeId> {
+    let stamped_row = expr::columns(&builder.changelogs.keyed[&deletes.origin.table].source.schema);
+    let stamped = key_columns(builder, deletes, stamped_row)?;
+
+    let columns = Vec::from_iter(0..key.len());
+    let changes = copies::last_changes_of_stamped(builder, &stamped, &columns)?;
+    Ok(deleted_keys(builder, &changes, columns, deletes.includes_upserts, schema, key))
+}
+
+/// The sink's key for each of the source's changes, followed by `others`.
+fn key_columns(builder: &mut Builder<'_>, deletes: &Deletes, others: Vec<Expr>) -> Result<Stream> {
+    let source = builder.changelogs.keyed[&deletes.origin.table].source.clone();
+    let filtered = deletes.origin.filters.iter().fold(source, Stream::filter);
+    let mut names: Vec<String> = (0..deletes.key.len()).map(|at| format!("__key{at}")).collect();
+    names.extend((0..others.len()).map(|at| format!("__value{at}")));
+
+    let stream = builder.columns(filtered, [deletes.key.clone(), others].concat(), &names)?;
+    // A key that can't be computed is in no target. The query reports it, unless it filters the row out.
+    builder.plan[stream.node].policy = RowPolicy::Skip;
+    Ok(stream)
 }
 
 /// `columns` of `input` are the sink's key.
