@@ -81,7 +81,7 @@ async fn larger_workers_need_no_room_on_the_node_of_an_absent_one() {
 }
 
 #[tokio::test]
-async fn a_change_that_pins_the_state_goes_on_without_worker_0_and_a_rescale_waits() {
+async fn a_change_that_pins_the_state_goes_on_without_worker_0_and_a_rescale_without_a_majority_waits() {
     let mut world = with_copies(json!({"mode": "Savepoint"})).await;
     evict(&mut world, "orders-0", false).await;
     apply(&mut world, sql(FITTING)).await;
@@ -90,12 +90,49 @@ async fn a_change_that_pins_the_state_goes_on_without_worker_0_and_a_rescale_wai
     assert_eq!(world.server.names(SNAPSHOTS).len(), 1);
 
     evict(&mut world, "orders-0", false).await;
-    world.change(json!({"replicas": 4}));
+    world.change(json!({"replicas": 2}));
     assert!(until_reason(&mut world, "Ready", "WorkerUnavailable").await.contains("the change waits for the pod orders-0"));
     // Nobody is hosted while the vnodes move.
     let revision = status(&world)["deployed"]["revision"].clone();
     until_absent(&mut world, json!([{"ordinal": 0, "hostedBy": 1}])).await;
     assert_eq!((&status(&world)["deployed"]["revision"], &status(&world)["phase"]), (&revision, &json!("Running")));
+}
+
+#[tokio::test]
+async fn a_job_grows_without_a_lost_worker_unless_its_image_is_of_an_earlier_release() {
+    let mut world = with_copies(json!({})).await;
+    evict(&mut world, "orders-1", true).await;
+    apply(&mut world, json!({"replicas": 4})).await;
+    assert_eq!((absent(&world.server)[0]["ordinal"].clone(), &status(&world)["epoch"]), (json!(1), &json!(2)));
+    bring_back(&mut world).await;
+
+    world.server.state().workers.is_earlier_release = true;
+    evict(&mut world, "orders-1", false).await;
+    world.change(json!({"replicas": 5}));
+    assert!(until_reason(&mut world, "Ready", "WorkerUnavailable").await.contains("the change waits for the pod orders-1"));
+}
+
+#[tokio::test]
+async fn a_rescale_drops_a_lost_worker_whose_pod_holds_up_only_a_change_that_needs_it() {
+    for is_lost in [true, false] {
+        let mut world = with_copies(json!({})).await;
+        let has_epoch = |server: &ApiServer, epoch: u64| {
+            let job = job(server);
+            job["status"]["epoch"] == epoch && job["status"]["state"]["volumes"] == 2 && job["status"]["operation"].is_null()
+        };
+        evict(&mut world, "orders-2", is_lost).await;
+        world.change(json!({"replicas": 2}));
+        world.until("the rescale", |server| has_epoch(server, 2)).await;
+        world.change(sql(FITTING));
+        world.until("the edit", |server| has_epoch(server, 3)).await;
+        assert_eq!(condition(&job(&world.server), "Running")["status"], "True");
+
+        if is_lost {
+            world.change(json!({"replicas": 3}));
+            assert!(until_reason(&mut world, "Ready", "WorkerUnavailable").await.contains("waits for the pod orders-2"));
+        }
+        bring_back(&mut world).await;
+    }
 }
 
 #[tokio::test]

@@ -173,7 +173,9 @@ impl OrderedState {
 
     /// Fills the only empty volume from the copies on the others; with consent, all of them.
     pub fn fetch_missing_part(&mut self, order: &StartOrder, volumes: &[String]) {
-        let (full, empty): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| self.stored.contains_key(*volume));
+        // A worker that a rescale adds has no part yet.
+        let parts = volumes.iter().filter_map(|volume| Some(self.stored.get(volume)?.workers)).max().unwrap_or(0);
+        let (full, empty): (Vec<_>, Vec<_>) = volumes.iter().take(parts).partition(|volume| self.stored.contains_key(*volume));
         let Some(full) = full.first().filter(|_| empty.len() == 1 || order.resume_from_copies.is_some()) else { return };
         for empty in empty {
             self.stored.insert(empty.clone(), self.stored[*full].clone());

@@ -139,6 +139,8 @@ pub struct Workers {
     pub work: Vec<(u64, u64)>,
     /// Whether the workers of current images follow a rescale in their pods.
     pub rescale_in_place: bool,
+    /// The version that plan checks report is 0.3.0.
+    pub is_earlier_release: bool,
     /// A pod that refuses to.
     pub refuses_rescale: Option<&'static str>,
     /// Whether pods are still fetching their new vnodes.
@@ -556,11 +558,12 @@ impl Workers {
     /// Plans, whoever is asked.
     pub fn plan(&mut self, who: &'static str, statements: &str) -> PlanCheckReply {
         self.planned_by.push(who);
+        let version = if self.is_earlier_release { "0.3.0" } else { "0.4.0" };
         let reply = match statements.lines().enumerate().find_map(|(line, text)| Some((line + 1, text.find("nope")? + 1))) {
-            None => json!({"valid": true, "planHash": format!("sha256:{}", statements.len()), "engineVersion": "0.1.0"}),
+            None => json!({"valid": true, "planHash": format!("sha256:{}", statements.len()), "engineVersion": version}),
             Some((line, column)) => {
                 let error = json!({"code": "TR-1002", "message": "no column nope", "line": line, "column": column});
-                json!({"valid": false, "engineVersion": "0.1.0", "errors": [error]})
+                json!({"valid": false, "engineVersion": version, "errors": [error]})
             }
         };
         serde_json::from_value(reply).unwrap()

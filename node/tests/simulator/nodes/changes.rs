@@ -76,6 +76,7 @@ impl Cluster {
         if is_remote(&deployment.location) {
             // No pod is started only to hand over its state.
             next.order.previous_workers = 0;
+            next.order.absent.retain(|worker| (worker.ordinal as usize) < deployment.layout.processes());
         }
         self.begin(stops.then_some(Step::Stop).into_iter().chain([Step::Replace]), next);
     }

@@ -4,7 +4,7 @@ use tiderace_base::error::Code;
 use tiderace_crds::admin::v1::AbsentWorker;
 
 use super::{Changes, STUCK_US, Scenario, new_location};
-use crate::deployment::Platform;
+use crate::deployment::{Layout, Platform};
 use crate::machine::disk::{self, LARGE_BYTES, Volume};
 use crate::machine::network::network;
 use crate::machine::scheduler::unsimulated;
@@ -44,6 +44,9 @@ impl Changes for Scenario<Cluster> {
             Fault::Edit => {
                 self.edit();
                 self.redeploy(workers, Vec::new());
+            }
+            Fault::Rescale(layout) if self.may_lose_a_worker(layout) && self.random.one_in(2) => {
+                return self.rescale_without_a_worker(layout);
             }
             Fault::Rescale(layout) => {
                 self.deployment.layout = layout;
@@ -182,14 +185,18 @@ impl Scenario<Cluster> {
         trace::count("swapped addresses");
     }
 
-    /// Loses a host, and waits until the others share its vnodes. Returns what a start order says of it.
-    fn share_the_vnodes_of(&mut self, victim: usize) -> Vec<AbsentWorker> {
+    /// Returns the worker that has taken over.
+    fn lose_and_await_takeover(&mut self, victim: usize) -> u32 {
         self.supervisor.hosts().lost = Some(victim);
         self.supervisor.kill(victim);
         self.expect_rows("while one worker is gone");
         self.expect("a takeover", |cluster| cluster.standby_of(victim).is_some());
+        self.supervisor.standby_of(victim).unwrap()
+    }
 
-        let absent = vec![AbsentWorker::new(victim as u32, self.supervisor.standby_of(victim).unwrap())];
+    /// Loses a host, and waits until the others share its vnodes. Returns what a start order says of it.
+    fn share_the_vnodes_of(&mut self, victim: usize) -> Vec<AbsentWorker> {
+        let absent = vec![AbsentWorker::new(victim as u32, self.lose_and_await_takeover(victim))];
         if self.deployment.platform == Platform::Pods {
             self.supervisor.rescale_in_place(&self.deployment, absent.clone());
             self.disturb_the_change();
@@ -213,6 +220,12 @@ impl Scenario<Cluster> {
             trace::count("edits without a worker");
         }
 
+        self.bring_back(victim);
+        trace::count(&format!("absent workers on {:?}", self.deployment.platform));
+    }
+
+    /// Lets an absent worker return, and waits until it has vnodes.
+    fn bring_back(&mut self, victim: usize) {
         if self.random.one_in(2) {
             self.lose_volume(victim);
         }
@@ -227,7 +240,40 @@ impl Scenario<Cluster> {
             self.await_change();
         }
         self.expect("a worker to get vnodes again", |cluster| cluster.vnodes_of(victim) > Some(0));
-        trace::count(&format!("absent workers on {:?}", self.deployment.platform));
+    }
+
+    /// Whether the operator would rescale the job to `layout` without one of its pods.
+    fn may_lose_a_worker(&self, layout: Layout) -> bool {
+        let has_failover = self.deployment.has_failover() && self.deployment.layout.processes() > 2;
+        self.deployment.platform == Platform::Pods && has_failover && (self.has_bucket || layout.has_copies())
+    }
+
+    fn rescale_without_a_worker(&mut self, layout: Layout) {
+        let before = self.deployment.layout.processes();
+        let after = layout.processes();
+        // Those that stay must be a majority.
+        let first = if after > 2 { 0 } else { after };
+        let victim = first + self.random.index(before - first);
+        let standby = match self.random.one_in(2) {
+            true => self.share_the_vnodes_of(victim)[0].hosted_by as usize,
+            false => self.lose_and_await_takeover(victim) as usize,
+        };
+
+        let mut hosts = [standby].into_iter().chain(0..before);
+        let host = hosts.find(|host| *host < after && *host != victim).unwrap();
+        self.deployment.layout = layout;
+        self.redeploy(before, vec![AbsentWorker::new(victim as u32, host as u32)]);
+        self.disturb_the_change();
+        self.await_change();
+        self.expect_rows("after a rescale without a worker");
+
+        if victim < after {
+            self.bring_back(victim);
+        } else {
+            self.lose_volume(victim);
+            self.supervisor.hosts().lost = None;
+        }
+        trace::count("rescales without a worker");
     }
 
     fn drop_the_last_host(&mut self) {

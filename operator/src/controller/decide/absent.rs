@@ -19,6 +19,8 @@ const SHARE_DELAY: SignedDuration = SignedDuration::from_secs(60);
 const RETURN_DELAY: SignedDuration = SignedDuration::from_secs(30);
 /// Only the first workers vote.
 const VOTERS_MAX: u32 = 5;
+/// The releases whose workers need each other in a rescale.
+const RESCALE_NEEDS_ALL: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 /// The workers that the newest order doesn't wait for.
 pub(crate) fn ordered_absent(status: &StreamingJobStatus) -> &[AbsentWorker] {
@@ -36,6 +38,12 @@ pub(crate) fn away(status: &StreamingJobStatus, replies: &Replies) -> Vec<u32> {
     hosts(replies).into_keys().chain(ordered).filter(|ordinal| !replies.get(ordinal).is_some_and(Result::is_ok)).collect()
 }
 
+/// Whether so many `workers` have a majority without the `lost` ones.
+fn has_majority(workers: u32, lost: &[u32]) -> bool {
+    let is_majority = |members: u32| 2 * lost.iter().filter(|ordinal| **ordinal < members).count() < members as usize;
+    is_majority(workers) && is_majority(workers.min(VOTERS_MAX))
+}
+
 impl Pass<'_> {
     /// Whether the operation goes on without this worker.
     pub(super) fn is_absent(&self, ordinal: u32) -> bool {
@@ -46,10 +54,33 @@ impl Pass<'_> {
     /// The workers that others host. While the job is between two epochs nobody is, so those that it goes on without count too.
     pub(super) fn missing_workers(&self) -> impl Iterator<Item = u32> {
         let runs = self.status.outcome.is_none() && self.status.deployed.as_ref().is_some_and(|deployed| !deployed.suspended);
-        (0..self.count()).filter(move |ordinal| {
+        let workers = (0..self.count()).filter(move |ordinal| {
             self.hosts.contains_key(ordinal)
                 || (runs && is_among(ordered_absent(self.before), *ordinal) && self.is_stuck(*ordinal))
-        })
+        });
+        workers.chain(self.lost_donors())
+    }
+
+    /// The former workers that a rescale has gone on without, while the state is still theirs or their pods are left.
+    fn lost_donors(&self) -> impl Iterator<Item = u32> {
+        let volumes = self.status.state.volumes.unwrap_or(0);
+        let former = ordered_absent(self.before).iter().map(|worker| worker.ordinal).filter(|ordinal| *ordinal >= self.count());
+        former.filter(move |ordinal| (*ordinal < volumes || self.has_pod(*ordinal)) && self.is_stuck(*ordinal))
+    }
+
+    fn has_pod(&self, ordinal: u32) -> bool {
+        self.observed.pods.iter().any(|pod| self.ordinal(pod) == ordinal)
+    }
+
+    /// Takes those out of the job's order once nothing is left of them.
+    pub(super) fn forget_lost_donors(&mut self) {
+        let Some(order) = self.status.state.order.as_ref().filter(|order| order.stage >= OrderStage::Releasing) else { return };
+        let mut absent = order.absent.clone();
+        absent.retain(|worker| worker.ordinal < self.count() || self.has_pod(worker.ordinal));
+
+        if let Some(order) = &mut self.status.state.order {
+            order.absent = absent;
+        }
     }
 
     /// The workers that a new epoch would wait for in vain.
@@ -59,7 +90,7 @@ impl Pass<'_> {
 
         // Without a host, only time tells a lost pod from a slow one.
         let stays_away = |ordinal: u32| match stopping {
-            Some(stopping) => is_old(stopping.step_at.0) && self.observed.pods.iter().any(|pod| self.ordinal(pod) == ordinal),
+            Some(stopping) => is_old(stopping.step_at.0) && self.has_pod(ordinal),
             None => self
                 .before
                 .workers
@@ -74,7 +105,7 @@ impl Pass<'_> {
         let missing = Vec::from_iter(self.missing_workers());
         let is_lost =
             |ordinal: &u32| self.is_stuck(*ordinal) && (missing.contains(ordinal) || (can_take_over && stays_away(*ordinal)));
-        (0..self.count()).filter(is_lost).collect()
+        (0..self.count()).filter(is_lost).chain(self.lost_donors()).collect()
     }
 
     /// The workers that a start with this many `workers` would not wait for.
@@ -85,7 +116,7 @@ impl Pass<'_> {
     /// `None` if the start needs the `lost` workers.
     fn possible_without(&self, workers: u32, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
         let restores = wants_restore(self.job, &self.status) || self.is_restoring();
-        self.with_hosts(lost).filter(|_| workers == self.count() && !restores)
+        self.with_hosts(workers, lost).filter(|_| !restores)
     }
 
     /// The same for the manifest.
@@ -94,34 +125,44 @@ impl Pass<'_> {
         self.absent_from(self.job.spec.replicas)
     }
 
-    /// Chooses who does the work of each `lost` worker. `None` unless the others can run the job.
-    fn with_hosts(&self, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
-        let count = self.count();
-        let voters = self.count().min(VOTERS_MAX);
+    /// Chooses who does the work of each `lost` worker in a start with this many `workers`. `None` unless the others can run the job.
+    fn with_hosts(&self, workers: u32, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
+        let volumes = self.status.state.volumes?;
         let will_keep_copies =
             self.job.spec.storage.as_ref().is_some_and(|storage| storage.copies.is_some_and(|copies| copies > 1));
         let has_failover = self.has_shared_checkpoints() || (self.keeps_copies() && will_keep_copies);
-        let has_majority =
-            2 * lost.len() < count as usize && 2 * lost.iter().filter(|ordinal| **ordinal < voters).count() < voters as usize;
+        let adds_lost_worker = lost.iter().any(|ordinal| (volumes..workers).contains(ordinal));
 
         // Earlier images would ignore that part of the order, and wait.
-        let is_understood = (0..count).filter_map(|ordinal| self.reply_of_pod(ordinal)).all(|reply| reply.can_rescale);
+        let is_understood = (0..self.count()).filter_map(|ordinal| self.reply_of_pod(ordinal)).all(|reply| reply.can_rescale);
         if !is_understood
+            || (workers != volumes && !self.can_rescale_without_all())
             || !has_failover
-            || !has_majority
+            || !has_majority(volumes, lost)
+            || !has_majority(workers, lost)
+            || adds_lost_worker
             || !has_checkpoint(&self.status)
-            || self.status.state.volumes != Some(count)
         {
             return None;
         }
 
+        let staying = workers.min(volumes);
         let with_host = |ordinal: &u32| {
             let before = ordered_absent(self.before).iter().find(|worker| worker.ordinal == *ordinal);
             let known = self.hosts.get(ordinal).into_iter().chain(before.map(|worker| &worker.hosted_by));
-            let mut hosts = known.chain(self.standbys(*ordinal)).copied().chain((1..count).map(|step| (ordinal + step) % count));
-            Some(AbsentWorker::new(*ordinal, hosts.find(|host| *host < count && !lost.contains(host))?))
+            let following = (1..=volumes).map(|step| (ordinal + step) % volumes);
+            let mut hosts = known.chain(self.standbys(*ordinal)).copied().chain(following);
+            Some(AbsentWorker::new(*ordinal, hosts.find(|host| *host < staying && !lost.contains(host))?))
         };
         lost.iter().map(with_host).collect()
+    }
+
+    /// Whether both the deployed image and that of the manifest can.
+    fn can_rescale_without_all(&self) -> bool {
+        let deployed = self.status.deployed.iter().map(|deployed| &deployed.engine_version);
+        let mut versions = deployed.chain(self.status.plan.iter().map(|plan| &plan.engine_version));
+        let is_earlier = |version: &String| RESCALE_NEEDS_ALL.iter().any(|release| version.starts_with(release));
+        versions.all(|version| !version.as_ref().is_none_or(is_earlier))
     }
 
     /// Changes whom an order without a checkpoint waits for, once its start has stood still for some time: another worker may be
@@ -140,7 +181,8 @@ impl Pass<'_> {
 
         let lost = self.lost_workers();
         let is_away = |ordinal: u32| is_among(&order.absent, ordinal) && self.reply(ordinal).is_none();
-        let lost = Vec::from_iter((0..self.count()).filter(|ordinal| lost.contains(ordinal) || is_away(*ordinal)));
+        let workers = (0..self.count()).filter(|ordinal| lost.contains(ordinal) || is_away(*ordinal));
+        let lost = Vec::from_iter(workers.chain(self.lost_donors()));
         let is_changed =
             |absent: &Vec<AbsentWorker>| !absent.iter().map(|one| one.ordinal).eq(order.absent.iter().map(|one| one.ordinal));
         let absent = self.possible_without(order.workers, &lost);
@@ -195,7 +237,8 @@ impl Pass<'_> {
             return None;
         }
 
-        self.with_hosts(&lost)
+        lost.extend(self.lost_donors());
+        self.with_hosts(self.count(), &lost)
     }
 
     /// Moves vnodes from workers that stay away to the others, and back. Returns whether it has begun an operation.

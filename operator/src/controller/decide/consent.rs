@@ -214,7 +214,8 @@ impl Pass<'_> {
         let is_replaced = self.status.operation.as_ref().is_some_and(|operation| operation.order.is_some());
         let deployed = self.status.deployed.as_ref().filter(|deployed| !is_replaced && !deployed.suspended)?;
         let donors = self.observed.pods.iter().filter(|pod| pod.epoch == self.status.epoch && !pod.is_deleting);
-        if let Some(problem) = donors.filter(|pod| self.ordinal(pod) >= self.count()).find_map(|pod| pod.problem.as_ref()) {
+        let is_awaited = |ordinal: u32| ordinal >= self.count() && !is_among(&order.absent, ordinal);
+        if let Some(problem) = donors.filter(|pod| is_awaited(self.ordinal(pod))).find_map(|pod| pod.problem.as_ref()) {
             let message = format!("{}; it must run once more to hand over its state", problem.message);
             return Some(Reason::new(problem.reason, message));
         }

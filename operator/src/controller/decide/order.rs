@@ -150,7 +150,8 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
         start.take_over_from.clone_from(&order.take_over_from);
         start.resume_from_copies = order.resume_from_copies;
         start.expects_state = order.expects_state;
-        start.absent.clone_from(&order.absent);
+        let pods = order.workers.max(order.previous_workers);
+        start.absent = order.absent.iter().filter(|worker| worker.ordinal < pods).copied().collect();
     } else {
         start.expects_state = has_checkpoint(status);
     }

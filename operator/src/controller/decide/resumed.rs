@@ -258,6 +258,7 @@ impl Pass<'_> {
         if self.order_at(OrderStage::Releasing).is_some() {
             self.release();
         }
+        self.forget_lost_donors();
     }
 
     /// Creates the snapshot of the state that the workers pinned; returns whether nothing is left to do for it.

@@ -260,7 +260,7 @@ impl Context {
         };
 
         let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
-        self.hold_back_restart(subject, set.count, is_shared, &mut observed).await?;
+        self.hold_back_restart(subject, is_shared, &mut observed).await?;
         self.find_lost_nodes(job, status, &mut observed).await;
 
         let change = self.observe_change(job, status, &observed, set.template_order).await?;
@@ -490,13 +490,7 @@ impl Context {
     }
 
     /// Keeps running workers from being stopped for new ones that can't start. `is_shared`: checkpoints are in an object store.
-    async fn hold_back_restart(
-        &self,
-        subject: Subject<'_>,
-        count: u32,
-        is_shared: bool,
-        observed: &mut Observed,
-    ) -> Result<(), kube::Error> {
+    async fn hold_back_restart(&self, subject: Subject<'_>, is_shared: bool, observed: &mut Observed) -> Result<(), kube::Error> {
         let Subject { job, status, statements, own, .. } = subject;
         let (Target::Revision(revision), Some(text)) = (&observed.target, statements) else { return Ok(()) };
         let is_running = observed.pods.iter().any(|pod| pod.is_running && !pod.is_deleting);
@@ -513,7 +507,7 @@ impl Context {
         let input = self.render_input(job, &job.spec, text, revision, &observed.image);
         // With checkpoints in an object store, a lost volume costs nothing.
         let claims = if is_shared { &[] } else { observed.claims.as_slice() };
-        let absent = if job.spec.replicas == count { away(status, &observed.replies) } else { Vec::new() };
+        let absent = away(status, &observed.replies);
         if is_due && let Some(problem) = self.obstacle(job, status, &input, own, &absent, claims).await? {
             observed.target = Target::Missing(problem);
         }
