@@ -52,6 +52,7 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("Snapshot on Pods", |s| s.faults == [Fault::Snapshot]),
     ("absent workers on Machines", |s| s.platform == Platform::Machines && s.faults == [Fault::Absence]),
     ("absent workers on Pods", |s| s.platform == Platform::Pods && s.faults == [Fault::Absence]),
+    ("deferred commits", |s| s.platform == Platform::Local && s.faults.contains(&Fault::TargetOutage)),
     ("dropped hosts", |s| s.faults == [Fault::DroppedHost]),
     ("evictions", |s| s.faults == [Fault::Eviction]),
     ("faults inside changes", |s| matches!(s.faults[..], [Fault::RescaleInPlace(_)])),
@@ -77,6 +78,11 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("rebuilding edits", |s| s.platform == Platform::Local && s.faults == [Fault::Edit] && s.workload.has("totals")),
     ("refused starts", |s| s.faults == [Fault::RefusedStart]),
     ("rescales", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Rescale(_)])),
+    ("rescales without a worker", |s| {
+        let keeps_copies =
+            matches!(s.faults[..], [Fault::Rescale(next)] if next.has_copies() && next.workers != s.layout.workers);
+        keeps_copies && s.platform == Platform::Pods && s.layout.has_copies() && s.layout.processes() > 2
+    }),
     ("restored savepoints", |s| s.platform == Platform::Local && matches!(s.faults[..], [Fault::Savepoint(_)])),
     ("resumed starts", |s| s.platform == Platform::Local && s.faults == [Fault::Kill]),
     ("returns at a checkpoint", |s| s.faults == [Fault::Eviction] && s.layout.has_copies() && s.layout.processes() > 2),

@@ -73,16 +73,22 @@ pub fn add(rows: &mut Rows, row: Row, weight: i64) {
     }
 }
 
-fn plan(table: &TableSpec<'_>, is_transactional: bool) -> Result<SinkRef> {
-    Ok(Arc::new(ModelSink { table: table.name.to_owned(), is_transactional, run: Arc::default(), run_number: Arc::default() }))
+fn without_aliases(pieces: &[String]) -> BTreeSet<&str> {
+    pieces.iter().filter_map(|piece| piece.split(' ').next()).collect()
 }
 
-#[derive(Clone, Debug)]
+fn plan(table: &TableSpec<'_>, is_transactional: bool) -> Result<SinkRef> {
+    Ok(Arc::new(ModelSink { table: table.name.to_owned(), is_transactional, ..ModelSink::default() }))
+}
+
+#[derive(Clone, Debug, Default)]
 struct ModelSink {
     table: String,
     is_transactional: bool,
     run: Arc<OnceLock<JobRun>>,
     run_number: Arc<OnceLock<u64>>,
+    /// The pieces of earlier runs that this one commits while rows flow.
+    deferred: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl ModelSink {
@@ -156,7 +162,7 @@ impl TwoPhaseCommit for ModelSink {
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        let pieces: BTreeSet<&str> = pieces.iter().filter_map(|piece| piece.split(' ').next()).collect();
+        let pieces = without_aliases(pieces);
         self.request(&format!("commit {pieces:?}"), |table| {
             for piece in pieces.iter().filter(|piece| table.committed.insert((**piece).to_owned())) {
                 let Some((_, rows)) = table.prepared.remove(*piece) else {
@@ -170,10 +176,26 @@ impl TwoPhaseCommit for ModelSink {
         })
     }
 
+    fn defers_commit(&self, _version: u64, pieces: &[String]) -> Result<bool> {
+        let pieces = without_aliases(pieces);
+        let is_committed = self.with_table(|table| pieces.iter().any(|piece| table.committed.contains(*piece)));
+        let has_deferred = !self.deferred.lock().unwrap().is_empty();
+        if !has_deferred && (is_committed || scheduler::random(|random| random.one_in(2))) {
+            return Ok(false);
+        }
+
+        trace::count("deferred commits");
+        self.deferred.lock().unwrap().extend(pieces.into_iter().map(str::to_owned));
+        Ok(true)
+    }
+
     fn remove_uncommitted(&self) -> Result<()> {
         // A worker that was taken over may still be running.
         let (worker, run) = self.writer();
-        self.request("remove uncommitted pieces", |table| table.prepared.retain(|_, (by, _)| by.0 != worker || by.1 > run))
+        let deferred = self.deferred.lock().unwrap().clone();
+        self.request("remove uncommitted pieces", |table| {
+            table.prepared.retain(|name, (by, _)| by.0 != worker || by.1 > run || deferred.contains(name));
+        })
     }
 }
 
