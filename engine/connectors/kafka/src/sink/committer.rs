@@ -442,7 +442,7 @@ impl Committer {
             self.check_run(self.witness.marker(Isolation::Uncommitted)?)?;
         }
         let sender = Sender::connect(&self.session, &self.address.topic, self.limits, purpose)?;
-        sender.call(|producer| producer.init_transactions(REQUEST))?;
+        sender.init_transactions()?;
         Ok(sender)
     }
 

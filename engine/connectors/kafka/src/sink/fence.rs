@@ -196,7 +196,7 @@ impl Fence {
         // This check only spares the successor an aborted transaction. The next one decides: whoever claims the id after it fences
         // this producer.
         self.check(read(Isolation::Uncommitted)?)?;
-        sender.call(|producer| producer.init_transactions(REQUEST))?;
+        sender.init_transactions()?;
 
         // A broker may have left a claim's transaction open, which only the next claim ends.
         let found = read(Isolation::Committed).or_else(|_| read(Isolation::Uncommitted))?;

@@ -29,6 +29,8 @@ pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'prope
 pub const TIMESTAMP_HINT: &str = "raise the topic's message.timestamp.after.max.ms or message.timestamp.before.max.ms and restart the job, or set 'sink.on-invalid-timestamp' = 'skip' to drop such records";
 /// How long one call flushes. It waits for the records of all cores, so it must return to check those of its own.
 const FLUSH_SLICE: Duration = Duration::from_millis(5);
+/// How many answers of a bootstrap connection a producer reads while it waits for a connection to a known broker.
+const BOOTSTRAP_ANSWERS_MAX: usize = 3;
 /// Longer waits are reported in the status.
 pub const REPORT_AFTER: Duration = Duration::from_secs(2);
 
@@ -160,6 +162,20 @@ impl Sender {
 
         self.partitions = (found.partitions().len().max(1) as i32).min(self.key_partitions().unwrap_or(i32::MAX));
         Ok(())
+    }
+
+    /// Fences the earlier producers with its transactional id.
+    pub fn init_transactions(&self) -> Result<()> {
+        // The client drops its bootstrap connection once it knows the brokers. If it has no other when it looks for the
+        // coordinator, it sleeps for half a second; a request for metadata only waits until there is one.
+        for _ in 0..BOOTSTRAP_ANSWERS_MAX {
+            let metadata = self.producer.client().fetch_metadata(Some(&self.topic), self.context().lookup_timeout());
+            if !metadata.is_ok_and(|metadata| metadata.orig_broker_id() < 0) {
+                break;
+            }
+        }
+
+        self.call(|producer| producer.init_transactions(REQUEST))
     }
 
     fn key_partitions(&self) -> Option<i32> {
