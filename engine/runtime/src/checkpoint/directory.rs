@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use rustix::fs::{FlockOperation, flock};
 use tiderace_protocol::{Checkpoint, Join, State};
-use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, DirectoryStore, FileName};
+use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, DirectoryStore, FileName, create_directory};
 use twox_hash::XxHash3_64;
 
 use super::identity::definition_hash;
@@ -185,6 +185,7 @@ impl Directory {
     /// Opens or creates the directory of a job with the given number of cores and vnodes.
     pub(crate) fn open(options: &CheckpointOptions, placement: Placement, max_parallelism: u32) -> Result<Self> {
         let path = options.directory.clone();
+        create_directory(&path).map_err(|e| unusable(&path, &e))?;
         let store = DirectoryStore::open(&path).map_err(|e| failed(&path, &e))?;
         let lock = lock(&path)?;
         let mut job = job_name(&path, &store)?;

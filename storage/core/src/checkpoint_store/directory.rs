@@ -8,7 +8,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -23,6 +23,8 @@ use crate::durable_names::{create_directory, rename_first, sync_directory};
 pub struct DirectoryStore {
     directory: PathBuf,
     temporary: AtomicU64,
+    /// The directory's own name is known to be durable. Only a write needs that, and a start opens many stores just to read them.
+    is_durable: AtomicBool,
 }
 
 /// Age at which leftovers of an interrupted `create` are removed.
@@ -31,9 +33,11 @@ const LEFTOVER_SECONDS: u64 = 86_400;
 impl DirectoryStore {
     /// Opens a directory, creating it if missing.
     pub fn open(directory: &Path) -> Result<Self, CheckpointStoreError> {
-        let store = Self { directory: directory.to_owned(), temporary: AtomicU64::new(0) };
         let failed = |e: io::Error| failed("open", directory, &e);
-        create_directory(directory).map_err(failed)?;
+        let is_new = !directory.is_dir();
+        if is_new {
+            create_directory(directory).map_err(failed)?;
+        }
 
         for entry in fs::read_dir(directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -44,7 +48,16 @@ impl DirectoryStore {
             }
         }
 
-        Ok(store)
+        Ok(Self { directory: directory.to_owned(), temporary: AtomicU64::new(0), is_durable: AtomicBool::new(is_new) })
+    }
+
+    /// A directory that was deleted meanwhile stays deleted.
+    fn make_durable(&self) -> io::Result<()> {
+        if !self.is_durable.load(Ordering::Relaxed) && self.directory.is_dir() {
+            create_directory(&self.directory)?;
+            self.is_durable.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     fn path(&self, file: &FileName) -> PathBuf {
@@ -53,6 +66,7 @@ impl DirectoryStore {
 
     /// Returns `true` if this call created the file, `false` if it already existed.
     fn create_file(&self, file: &FileName, data: &[u8]) -> io::Result<bool> {
+        self.make_durable()?;
         let path = self.path(file);
         if path.try_exists()? {
             return Ok(false);
