@@ -37,12 +37,6 @@ impl<'a> Row<'a> {
         self.may_share_transaction(earlier) && !earlier.image.overwrites && before.lsn < position.lsn
     }
 
-    /// Whether this deleted row may be `inserted` although their images differ. A table may gain a column between two
-    /// transactions, and a job that copies only keys accepts deletes without the other values.
-    fn may_respell(&self, inserted: &Self, has_only_key: bool) -> bool {
-        has_only_key || self.image.position.is_none() || !self.may_share_transaction(inserted)
-    }
-
     fn may_share_transaction(&self, other: &Self) -> bool {
         let is_close = match (self.image.position, other.image.position) {
             (Some(own), Some(other)) => own.committed_ms == other.committed_ms,
@@ -70,6 +64,22 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
+/// What decides which row a delete means.
+pub(super) struct Evidence<'a> {
+    /// The records have proven that a key of this table can have two rows.
+    pub is_deferred: bool,
+    /// Whether the deleted row has only NULLs and zeros beside its key, as if the database had sent nothing else.
+    pub is_blank: &'a dyn Fn() -> bool,
+}
+
+impl Evidence<'_> {
+    /// Whether `deleted` means `inserted` although their images differ, as after the table has gained a column.
+    fn suggests(&self, deleted: &Row<'_>, inserted: &Row<'_>, has_same_values: bool) -> bool {
+        let is_displaced = self.is_deferred && deleted.image.position.is_some() && deleted.may_share_transaction(inserted);
+        !is_displaced && (has_same_values || (self.is_blank)())
+    }
+}
+
 /// A row that an earlier epoch has given to the sink. A hash stands for its values.
 #[derive(Clone, Copy)]
 pub(super) struct WrittenRow {
@@ -92,9 +102,9 @@ impl WrittenRow {
     }
 
     /// Whether `row`, which is deleted, is this one.
-    fn is(&self, row: &Row<'_>, has_only_key: bool) -> bool {
+    fn is(&self, row: &Row<'_>, evidence: &Evidence<'_>) -> bool {
         let has_same_values = self.values_hash == Self::of(row).values_hash;
-        self.image.hash == row.image.hash || has_same_values && row.may_respell(&self.without_values(), has_only_key)
+        self.image.hash == row.image.hash || evidence.suggests(row, &self.without_values(), has_same_values)
     }
 
     /// Whether its transaction had ended before `row` was changed.
@@ -180,20 +190,20 @@ impl<'a> KeyChanges<'a> {
     }
 
     /// Returns whether the log proves that the key has had two rows.
-    pub(super) fn delete(&mut self, row: Row<'a>, has_only_key: bool) -> bool {
+    pub(super) fn delete(&mut self, row: Row<'a>, evidence: &Evidence<'_>) -> bool {
         let same = self.current().iter().rposition(|current| current.is_same(&row));
-        let is_respelled = |current: &Row<'_>| current.values == row.values && row.may_respell(current, has_only_key);
-        let inserted = same.or_else(|| self.current().iter().rposition(is_respelled));
-        if let Some(at) = inserted {
-            // No snapshot has a row that came and went in one transaction, but the sink may have the row that it displaced.
-            let was_never_committed = row.follows(&self.remove(at)) && !self.was_written;
-            if !was_never_committed && !self.is_deleted_row_older {
+        let is_suggested = |current: &Row<'_>| evidence.suggests(&row, current, current.values == row.values);
+        if let Some(at) = same.or_else(|| self.current().iter().rposition(is_suggested)) {
+            // The sink may have the row that this one displaced. With an ordinary key it may only have this one, from an earlier run.
+            let inserted = self.remove(at);
+            let spares_sink = evidence.is_deferred && row.follows(&inserted) && !self.was_written;
+            if !spares_sink && !self.is_deleted_row_older {
                 self.deleted = Some(row);
             }
             return false;
         }
 
-        self.written.take_if(|written| written.is(&row, has_only_key));
+        self.written.take_if(|written| written.is(&row, evidence));
         if let Some(written) = self.written {
             return row.follows(&written.without_values());
         }

@@ -5,9 +5,10 @@
 
 use arrow::array::{Array, AsArray, BinaryViewArray};
 use arrow::datatypes::SchemaRef;
+use datafusion::common::ScalarValue;
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
 
-use super::key_changes::{KeyChanges, Row};
+use super::key_changes::{Evidence, KeyChanges, Row, WrittenRow};
 use super::recent_inserts::RecentInserts;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
@@ -26,9 +27,12 @@ pub struct LastChanges {
     recent: RecentInserts,
     /// Numbers the changes. It keeps up with the clock, so that it also grows from one run to the next.
     number: i64,
-    has_only_key: bool,
-    /// The names of the key's columns, until they have been in a warning.
-    unreported_key: Option<String>,
+    /// See [`Evidence::is_deferred`].
+    is_deferred: bool,
+    /// The names of the key's columns, for a warning.
+    key_names: String,
+    /// The other columns, each with what Debezium sends for a value that it doesn't know.
+    blanks: Vec<(usize, Option<ScalarValue>)>,
     codec: KeyCodec,
     format: RowFormat,
     keys: Keys,
@@ -43,14 +47,16 @@ impl LastChanges {
     pub fn new(output: &SchemaRef, key: &[usize], node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
         let names: Vec<&str> = key.iter().map(|at| output.field(*at).name().as_str()).collect();
+        let others = (0..output.fields().len()).filter(|at| !key.contains(at));
 
         Ok(Self {
             changed: tables.timers("changed keys", 1),
             recent: RecentInserts::new(&mut tables),
             tables,
             number: 0,
-            has_only_key: output.fields().len() == key.len(),
-            unreported_key: Some(names.join(", ")),
+            is_deferred: false,
+            key_names: names.join(", "),
+            blanks: others.map(|at| (at, ScalarValue::new_default(output.field(at).data_type()).ok())).collect(),
             codec: KeyCodec::new(output, key)?,
             format: RowFormat::new(output)?,
             keys: Keys::default(),
@@ -94,7 +100,9 @@ impl Operator for LastChanges {
 
             let mut had_two_rows = false;
             if batch.weights.get(at) < 0 {
-                had_two_rows = changes.delete(row, self.has_only_key);
+                let is_blank =
+                    &|| self.blanks.iter().all(|(column, blank)| is_blank(batch.rows.column(*column), at, blank.as_ref()));
+                had_two_rows = changes.delete(row, &Evidence { is_deferred: self.is_deferred, is_blank });
             } else {
                 changes.insert(row);
             }
@@ -102,8 +110,9 @@ impl Operator for LastChanges {
             self.changed.set(cx.shard, 0, hash, &self.key, &self.stored);
 
             self.recent.observe(stamp.partition, &image, had_two_rows);
-            if let Some(key) = self.unreported_key.take_if(|_| had_two_rows) {
-                warn_of_deferrable_key(&key);
+            if had_two_rows && !self.is_deferred {
+                self.is_deferred = true;
+                warn_of_deferrable_key(&self.key_names);
             }
         }
 
@@ -124,7 +133,9 @@ impl Operator for LastChanges {
 
             let key = self.due.keys.key(at);
             let partition = key.last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            if let Some(row) = changes.displacing_row().filter(|row| self.recent.is_unfinished(partition, row)) {
+            // A repeat may begin between a new row and the delete of the one that it displaced.
+            let is_needed = |row: &WrittenRow| self.is_deferred || self.recent.is_unfinished(partition, row);
+            if let Some(row) = changes.displacing_row().filter(is_needed) {
                 self.recent.insert(cx.shard, self.due.keys.hashes[at], key, changes.number, &row);
             }
         }
@@ -143,11 +154,15 @@ fn stamp_of(stamps: &BinaryViewArray, at: usize) -> (RecordStamp, RowImage) {
     (RecordStamp::decode(bytes).unwrap_or_default(), RowImage::after_stamp(bytes).unwrap_or_default())
 }
 
+fn is_blank(column: &dyn Array, at: usize, blank: Option<&ScalarValue>) -> bool {
+    column.is_null(at) || blank.is_some_and(|blank| ScalarValue::try_from_array(column, at).is_ok_and(|value| value == *blank))
+}
+
 #[cold]
 fn warn_of_deferrable_key(key: &str) {
     tracing::warn!(
         key,
-        hint = "SET 'table.exec.source.cdc-events-duplicate' = 'true', so that the job keeps the last row of each key",
+        hint = "replace the job by a new one that reads the topic from its start, with SET 'table.exec.source.cdc-events-duplicate' = 'true'",
         "a key of a copied topic had two rows within a transaction. The copy has kept the right one, but could not have if they \
          had been equal, or if the later one had been deleted"
     );
@@ -221,12 +236,29 @@ mod tests {
         assert_eq!(run(&[&[(1, 2, 5, 1)], &[(-1, 2, 7, 2)]]), (vec![2], 0));
     }
 
+    /// Proves that a key can have two rows, and leaves one remembered.
+    const DISPLACEMENT: &[Change] = &[(1, 9, 5, 1), (-1, 9, 7, 1)];
+
     #[test]
-    fn a_row_that_comes_and_goes_in_one_transaction_leaves_the_sink_alone() {
-        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(1, 2, 5, 2), (-1, 2, 5, 2)]]), (vec![], 0));
-        assert_eq!(run(&[&[(1, 2, 5, 1), (-1, 2, 5, 2)]]), (vec![2], 0));
+    fn a_row_that_comes_and_goes_in_one_transaction_spares_the_sink_only_under_a_deferred_key() {
+        let pair: &[Change] = &[(1, 2, 5, 2), (-1, 2, 5, 2)];
+        assert_eq!(run(&[pair]), (vec![2], 0));
+        assert_eq!(run(&[DISPLACEMENT, &[(1, 2, 5, 1)], pair]), (vec![], 1));
+        assert_eq!(run(&[DISPLACEMENT, &[(1, 2, 5, 2), (-1, 2, 5, 3)]]), (vec![2], 1));
         // The producer has repeated an insert that the sink has.
-        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(1, 2, 5, 1), (-1, 2, 5, 1)]]), (vec![2], 0));
+        assert_eq!(run(&[DISPLACEMENT, &[(1, 2, 5, 2)], pair]), (vec![2], 1));
+    }
+
+    #[test]
+    fn a_delete_with_only_zeros_beside_its_key_means_any_row() {
+        assert_eq!(run(&[&[(1, 2, 5, 1), (-1, 2, 0, 2)]]), (vec![2], 0));
+        assert_eq!(run(&[&[(1, 2, 5, 1)], &[(-1, 2, 0, 1)]]), (vec![2], 0));
+        assert_eq!(run(&[DISPLACEMENT, &[(1, 2, 5, 1)], &[(-1, 2, 0, 1)]]), (vec![], 2));
+    }
+
+    #[test]
+    fn the_repeated_delete_of_a_displaced_row_spares_the_new_one() {
+        assert_eq!(run(&[&[(1, 2, 5, 1), (-1, 2, 7, 1), (1, 3, 7, 2)], &[(-1, 2, 7, 1)]]), (vec![], 2));
     }
 
     #[test]

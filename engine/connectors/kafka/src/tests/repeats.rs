@@ -21,7 +21,7 @@ type Row = (&'static str, usize);
 #[derive(Clone, Copy, PartialEq)]
 enum Keys {
     StayUnique,
-    /// Rows that differ swap their keys. All commits are in one millisecond, so that those of several histories can interleave.
+    /// Rows whose statuses differ swap their keys. All commits are in one millisecond, so that those of several histories can interleave.
     Swap,
     /// Equal rows swap too, and a row may move to an occupied key and back.
     MoveFreely,
@@ -43,11 +43,17 @@ fn below(rng: &mut TestRng, end: usize) -> usize {
 impl History {
     fn random(rng: &mut TestRng, first_id: usize, keys: Keys) -> Self {
         let mut history = Self::default();
-        let has_versions = below(rng, 2) == 0 || keys == Keys::Swap;
+        let has_versions = below(rng, 2) == 0;
         for transaction in 1..=2 + below(rng, 6) {
             history.transaction = transaction;
             history.committed_ms = if keys == Keys::Swap { 1 } else { transaction };
-            if keys != Keys::StayUnique && history.rows.len() == 2 && below(rng, 3) > 0 {
+            let statuses = Vec::from_iter(history.rows.values().map(|(status, _)| *status));
+            let may_move = match (keys, &statuses[..]) {
+                (Keys::Swap, [first, second]) => first != second,
+                (Keys::MoveFreely, [_, _]) => true,
+                _ => false,
+            };
+            if may_move && below(rng, 3) > 0 {
                 history.move_keys(first_id, below(rng, 2) == 0 || keys == Keys::Swap);
                 continue;
             }
@@ -181,6 +187,17 @@ fn a_copy_keeps_the_row_that_has_replaced_a_deleted_one() {
     for (name, query, _) in COPIES {
         assert_eq!(copied(&format!("repeats-replaced-{name}"), query, rounds.clone()), ["1 open", "2 open"], "{query}");
     }
+}
+
+#[test]
+fn a_copy_deletes_a_row_whose_table_has_gained_a_column_within_the_transaction() {
+    let source = |lsn: i32| json!({ "txId": 7, "lsn": lsn, "ts_ms": 1 });
+    let insert = |id: i32| (0, json!({ "op": "c", "after": { "id": id, "status": "open" }, "source": source(id) }));
+    let old_row = |id: i32| json!({ "id": id, "status": "open", "added": null });
+    let delete = |id: i32| (0, json!({ "op": "d", "before": old_row(id), "source": source(10 + id) }));
+
+    let rounds = vec![vec![insert(1), insert(2), insert(3), delete(1)], vec![delete(2)]];
+    assert_eq!(copied("repeats-altered", "SELECT * FROM t", rounds), ["3 open"]);
 }
 
 #[test]
