@@ -15,7 +15,7 @@ export NO_PROXY := $(no_proxy)
 TIDERACE := $(CARGO_TARGET_DIR)/$(addsuffix /,$(CARGO_BUILD_TARGET))release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions test-mysql-versions check-arm64 test-package e2e e2e-core e2e-and-simulator test-simulator
+.PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions test-mysql-versions check-arm64 test-package e2e e2e-core
 .PHONY: bench-tpch test-tpc test-spark deploy release lint-workflows test-release test-deploy
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-databases bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
@@ -153,13 +153,6 @@ e2e: ## Run all scenarios on a local Kubernetes; needs root and Go (E2E="bad_ima
 e2e-core: ## Run only the Kubernetes scenarios that CI runs
 	cargo build --workspace --bins --locked
 	e2e/run --core
-
-# The scenarios leave the cores half idle, and load cannot fail the simulator, whose time is virtual.
-e2e-and-simulator:
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going --output-sync=target e2e-core test-simulator
-
-test-simulator:
-	nice -n 19 .ci/test-rust node/simulator
 
 DEMO_PROFILE ?= release
 demo-k8s: ## Start a local Kubernetes with the operator, Kafka and three example jobs; needs root, Go and cgroup v1
