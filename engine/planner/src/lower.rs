@@ -101,7 +101,7 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         StreamOp::DeletedKeys(DeletedKeysOp { input, columns, key, includes_upserts }) => {
             checked(move |_| Ok(DeletedKeys::new(&input, &columns, &schema, &key, id)?.including_upserts(includes_upserts)))
         }
-        StreamOp::LastChanges { key } => checked(move |_| LastChanges::new(&schema, &key, id)),
+        StreamOp::LastChanges(plan) => checked(move |_| LastChanges::new(&schema, &plan, id)),
         StreamOp::UpsertMaterialize { key, inputs } => checked(move |_| UpsertMaterialize::new(&schema, &key, &inputs, id)),
         StreamOp::NetChanges => operator(move |_| NetChanges::new(&schema, id)),
         StreamOp::EmitEvery { interval_us } => operator(move |core| EmitEvery::new(&schema, interval_us, table(core))),

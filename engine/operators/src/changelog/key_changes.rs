@@ -1,8 +1,8 @@
-//! What one partition of a changelog has done to a key in an epoch, for [`LastChanges`](super::LastChanges).
+//! The rows that one partition of a changelog has given a key, and what it has done in this epoch, for [`LastChanges`](super::LastChanges).
 
-use tiderace_base::record_stamp::{LogPosition, RecordStamp, RowImage};
+use tiderace_base::record_stamp::{RecordStamp, RowImage};
 
-use super::DELETE_BY_KEY;
+use super::{DELETE_BY_KEY, is_committed_by};
 use crate::error::{Diagnostic, Result};
 
 /// How many rows a key has at most. A deferred constraint gives it two, and a repeat of its changes a few more.
@@ -26,9 +26,19 @@ impl<'a> Row<'a> {
         self.image.hash == other.image.hash && self.values == other.values
     }
 
-    /// An equal row of a later transaction is a second one, under a deferred constraint.
+    /// An equal row that comes later in the log is a second one, under a deferred constraint.
     fn repeats(&self, earlier: &Self) -> bool {
-        self.is_same(earlier) && self.image.transaction.wrapping_sub(earlier.image.transaction).cast_signed() <= 0
+        self.is_same(earlier) && !self.is_later_than(earlier)
+    }
+
+    fn is_later_than(&self, earlier: &Self) -> bool {
+        let transactions_since = self.image.transaction.wrapping_sub(earlier.image.transaction).cast_signed();
+        match (self.image.position, earlier.image.position) {
+            // A row of a snapshot has the position and the time of the snapshot.
+            _ if earlier.image.overwrites => transactions_since != 0,
+            (Some(own), Some(other)) => (own.committed_ms, own.lsn) > (other.committed_ms, other.lsn),
+            _ => transactions_since > 0,
+        }
     }
 
     /// Whether the log proves that the change `self` comes after `earlier` in one transaction.
@@ -68,91 +78,77 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 pub(super) struct Evidence<'a> {
     /// The records have proven that a key of this table can have two rows.
     pub is_deferred: bool,
+    /// If the table has rows that the copy doesn't know: the commit time of the last one that it has forgotten.
+    pub forgotten_ms: Option<i64>,
     /// Whether the deleted row has only NULLs and zeros beside its key, as if the database had sent nothing else.
     pub is_blank: &'a dyn Fn() -> bool,
 }
 
 impl Evidence<'_> {
     /// Whether `deleted` means `inserted` although their images differ, as after the table has gained a column.
-    fn suggests(&self, deleted: &Row<'_>, inserted: &Row<'_>, has_same_values: bool) -> bool {
-        let is_displaced = self.is_deferred && deleted.image.position.is_some() && deleted.may_share_transaction(inserted);
-        !is_displaced && (has_same_values || (self.is_blank)())
+    fn suggests(&self, deleted: &Row<'_>, inserted: &Row<'_>) -> bool {
+        if !deleted.may_share_transaction(inserted) {
+            return true;
+        }
+        let is_displaced = self.is_deferred && deleted.image.position.is_some();
+        !is_displaced && (deleted.values == inserted.values || (self.is_blank)())
     }
 }
 
-/// A row that an earlier epoch has given to the sink. A hash stands for its values.
-#[derive(Clone, Copy)]
-pub(super) struct WrittenRow {
-    image: RowImage,
-    time_ms: i64,
-    values_hash: u32,
-}
-
-impl WrittenRow {
-    fn of(row: &Row<'_>) -> Self {
-        Self { image: row.image, time_ms: row.time_ms, values_hash: RowImage::of(row.values).hash }
-    }
-
-    pub(super) fn position(&self) -> Option<LogPosition> {
-        self.image.position
-    }
-
-    fn without_values(&self) -> Row<'static> {
-        Row { image: self.image, time_ms: self.time_ms, values: &[] }
-    }
-
-    /// Whether `row`, which is deleted, is this one.
-    fn is(&self, row: &Row<'_>, evidence: &Evidence<'_>) -> bool {
-        let has_same_values = self.values_hash == Self::of(row).values_hash;
-        self.image.hash == row.image.hash || evidence.suggests(row, &self.without_values(), has_same_values)
-    }
-
-    /// Whether its transaction had ended before `row` was changed.
-    fn is_committed_before(&self, row: &Row<'_>) -> bool {
-        let order = |position: LogPosition| (position.committed_ms, position.lsn);
-        let (Some(own), Some(later)) = (self.image.position, row.image.position) else { return false };
-        self.image.transaction != row.image.transaction && order(own) < order(later)
-    }
-
-    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.extend(self.image.encode());
-        bytes.extend(self.time_ms.to_le_bytes());
-        bytes.extend(self.values_hash.to_le_bytes());
-    }
-
-    pub(super) fn take(bytes: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            image: RowImage::decode(bytes.split_off(..RowImage::BYTES)?)?,
-            time_ms: i64::from_le_bytes(take_array(bytes)?),
-            values_hash: u32::from_le_bytes(take_array(bytes)?),
-        })
-    }
+/// What a delete proves about its table.
+#[derive(Default)]
+pub(super) struct Proof {
+    pub had_two_rows: bool,
+    pub had_unknown_row: bool,
 }
 
 #[derive(Default)]
 pub(super) struct KeyChanges<'a> {
     /// The number of the key's latest change among those of the operator.
     pub number: i64,
-    /// The hash of the first record's value.
-    first_record: u32,
-    has_several_records: bool,
-    /// The sink had a row of an unfinished transaction when the epoch began.
-    was_written: bool,
-    /// That row, until it is deleted or its transaction ends.
-    written: Option<WrittenRow>,
-    /// The first deleted row that this epoch has not inserted, or else the last one that the sink may have.
-    deleted: Option<Row<'a>>,
-    is_deleted_row_older: bool,
+    /// That change, and whether it was a delete.
+    last: RowImage,
+    is_last_delete: bool,
     /// The rows that are inserted and not deleted, the latest last.
     current: [Row<'a>; CURRENT_MAX],
     current_count: usize,
+    /// How many of them are from earlier epochs.
+    earlier_count: usize,
+    /// The copy knows a change before the one that it is applying. It isn't stored.
+    is_known: bool,
+    /// The key has no row from before the changes that the copy knows.
+    is_complete: bool,
+
+    /// The hash of the value of this epoch's first record.
+    first_record: u32,
+    has_several_records: bool,
+    /// The first deleted row that this epoch has not inserted, or else the last one that the sink may have.
+    deleted: Option<Row<'a>>,
+    is_deleted_row_older: bool,
+    /// The key has no row, unless it is deferred.
+    pub is_doubtful: bool,
 }
 
 impl<'a> KeyChanges<'a> {
-    /// Before the epoch's first change, which is that of `row`.
-    pub(super) fn new(stamp: &RecordStamp, row: &Row<'_>, written: Option<WrittenRow>) -> Self {
-        let written = written.filter(|written| !written.is_committed_before(row));
-        Self { first_record: stamp.value_hash, was_written: written.is_some(), written, ..Self::default() }
+    /// What stays for later epochs.
+    pub(super) fn settled(&self) -> Self {
+        let Self { number, last, is_last_delete, current, current_count, is_complete, .. } = *self;
+        let earlier_count = current_count;
+        Self { number, last, is_last_delete, current, current_count, earlier_count, is_complete, ..Self::default() }
+    }
+
+    pub(super) fn begin_epoch(&mut self, stamp: &RecordStamp) {
+        self.first_record = stamp.value_hash;
+    }
+
+    /// Whether a later epoch may need the key's rows.
+    pub(super) fn is_deferrable(&self) -> bool {
+        self.last.is_deferrable
+    }
+
+    /// When the key got its row, if it has one: 0 if the record doesn't say.
+    pub(super) fn committed_ms(&self) -> Option<i64> {
+        Some(self.current().last()?.image.position.map_or(0, |position| position.committed_ms))
     }
 
     fn current(&self) -> &[Row<'a>] {
@@ -163,20 +159,45 @@ impl<'a> KeyChanges<'a> {
         let row = self.current[at];
         self.current[at..].rotate_left(1);
         self.current_count -= 1;
+        self.earlier_count -= usize::from(at < self.earlier_count);
         row
     }
 
-    /// Call it before each insert or delete.
-    pub(super) fn begin_change(&mut self, stamp: &RecordStamp, row: &Row<'_>, number: i64) {
+    fn remove_first(&mut self, count: usize) {
+        for _ in 0..count {
+            self.remove(0);
+        }
+    }
+
+    /// Call it before each insert or delete. Returns `false` for a change that has certainly been read before.
+    pub(super) fn begin_change(&mut self, stamp: &RecordStamp, image: RowImage, is_delete: bool, number: i64) -> bool {
+        self.is_known = self.number != 0;
         self.number = number;
         self.has_several_records |= self.first_record != stamp.value_hash;
-        self.written.take_if(|written| !row.may_share_transaction(&written.without_values()));
+        if self.is_past(&image, is_delete) {
+            return false;
+        }
+
+        self.last = image;
+        self.is_last_delete = is_delete;
+        true
+    }
+
+    fn is_past(&self, image: &RowImage, is_delete: bool) -> bool {
+        let (Some(last), Some(position)) = (self.last.position, image.position) else { return false };
+        if self.last.overwrites || image.overwrites {
+            return false;
+        }
+
+        let is_same_delete = position == last && is_delete && self.is_last_delete;
+        is_committed_by(position, last, image.transaction == self.last.transaction) && (position.lsn < last.lsn || is_same_delete)
     }
 
     pub(super) fn insert(&mut self, row: Row<'a>) {
-        self.written.take_if(|written| row.image.overwrites || written.image.hash == row.image.hash);
+        self.is_doubtful = false;
         if row.image.overwrites {
-            self.current_count = 0;
+            self.remove_first(self.current_count);
+            self.is_complete = true;
         }
         if let Some(at) = self.current().iter().rposition(|earlier| row.repeats(earlier)) {
             self.remove(at);
@@ -189,30 +210,61 @@ impl<'a> KeyChanges<'a> {
         self.current_count += 1;
     }
 
-    /// Returns whether the log proves that the key has had two rows.
-    pub(super) fn delete(&mut self, row: Row<'a>, evidence: &Evidence<'_>) -> bool {
+    pub(super) fn delete(&mut self, row: Row<'a>, evidence: &Evidence<'_>) -> Proof {
         let same = self.current().iter().rposition(|current| current.is_same(&row));
-        let is_suggested = |current: &Row<'_>| evidence.suggests(&row, current, current.values == row.values);
-        if let Some(at) = same.or_else(|| self.current().iter().rposition(is_suggested)) {
-            // The sink may have the row that this one displaced. With an ordinary key it may only have this one, from an earlier run.
-            let inserted = self.remove(at);
-            let spares_sink = evidence.is_deferred && row.follows(&inserted) && !self.was_written;
-            if !spares_sink && !self.is_deleted_row_older {
-                self.deleted = Some(row);
-            }
-            return false;
+        let latest = self.current_count.checked_sub(1);
+        match same.or_else(|| latest.filter(|at| evidence.suggests(&row, &self.current[*at]))) {
+            Some(at) => self.delete_known(at, row, evidence),
+            None => self.delete_unknown(row, evidence),
+        }
+    }
+
+    fn delete_known(&mut self, at: usize, row: Row<'a>, evidence: &Evidence<'_>) -> Proof {
+        let is_older = at < self.earlier_count;
+        let inserted = self.remove(at);
+
+        // A deferred constraint holds at each commit, so the rows before this one are left only within its transaction.
+        if !row.may_share_transaction(&inserted) {
+            self.remove_first(at);
+            self.is_complete = true;
+        } else if row.image.transaction == 0 {
+            self.remove_first(at.min(self.earlier_count));
         }
 
-        self.written.take_if(|written| written.is(&row, evidence));
-        if let Some(written) = self.written {
-            return row.follows(&written.without_values());
+        if let Some(&left) = self.current().last() {
+            self.note_deleted(row, is_older);
+            let (first, second) = if at == self.current_count { (left, inserted) } else { (inserted, left) };
+            return Proof { had_two_rows: second.is_later_than(&first) && row.follows(&second), had_unknown_row: false };
         }
 
+        // The sink may have a row that this one displaced. With an ordinary key it may only have this one, from an earlier run.
+        let may_have_displaced = row.follows(&inserted) && !self.is_complete && evidence.forgotten_ms.is_some();
+        let is_spared = may_have_displaced && evidence.is_deferred && !is_older;
+        if !is_spared {
+            self.note_deleted(row, is_older);
+            self.is_doubtful = may_have_displaced;
+        }
+        Proof::default()
+    }
+
+    fn delete_unknown(&mut self, row: Row<'a>, evidence: &Evidence<'_>) -> Proof {
+        let had_two_rows = self.current().last().is_some_and(|latest| row.follows(latest));
+        let had_unknown_row = row.image.position.is_some() && (!self.is_known || had_two_rows && !self.is_complete);
+
+        // The transaction is so large that the copy may have forgotten a row with which it has displaced this one.
+        let committed_ms = row.image.position.map(|position| position.committed_ms);
+        self.is_doubtful = had_unknown_row && self.current_count == 0 && committed_ms == evidence.forgotten_ms;
+
+        self.is_complete = true;
+        self.note_deleted(row, true);
+        Proof { had_two_rows, had_unknown_row }
+    }
+
+    fn note_deleted(&mut self, row: Row<'a>, is_older: bool) {
         if !self.is_deleted_row_older {
             self.deleted = Some(row);
-            self.is_deleted_row_older = true;
+            self.is_deleted_row_older = is_older;
         }
-        self.current().last().is_some_and(|latest| row.follows(latest))
     }
 
     /// The changes for the sink, with their weights.
@@ -220,39 +272,32 @@ impl<'a> KeyChanges<'a> {
         let old = self.deleted.filter(|_| self.is_deleted_row_older);
         match (old, self.current().last().copied()) {
             (Some(old), Some(new)) if old.values == new.values => [None, (!self.is_one_update()).then_some((new, 1))],
-            (None, None) => [self.deleted.filter(|_| self.written.is_none()).map(|row| (row, DELETE_BY_KEY)), None],
+            (None, None) => [self.deleted.map(|row| (row, DELETE_BY_KEY)), None],
             (old, new) => [old.map(|row| (row, -1)), new.map(|row| (row, 1))],
         }
     }
 
     /// Only that shows which row the sink had.
     fn is_one_update(&self) -> bool {
-        self.is_deleted_row_older && !self.has_several_records && !self.was_written
-    }
-
-    /// The row that the sink has after this epoch, if it may have displaced one whose delete is still to come.
-    pub(super) fn displacing_row(&self) -> Option<WrittenRow> {
-        let Some(latest) = self.current().last() else { return self.written };
-        let may_displace = latest.image.is_deferrable && !latest.image.overwrites && !self.is_one_update();
-        may_displace.then(|| WrittenRow::of(latest))
+        !self.has_several_records && !self.is_last_delete && self.current_count == 1
     }
 
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.clear();
         bytes.extend(self.number.to_le_bytes());
+        bytes.extend(self.last.encode());
         bytes.extend(self.first_record.to_le_bytes());
+        bytes.push(self.earlier_count as u8);
         let flags = [
+            self.is_last_delete,
+            self.is_complete,
             self.has_several_records,
-            self.was_written,
-            self.written.is_some(),
             self.deleted.is_some(),
             self.is_deleted_row_older,
+            self.is_doubtful,
         ];
         bytes.extend(flags.map(u8::from));
 
-        if let Some(written) = self.written {
-            written.encode(bytes);
-        }
         for row in self.deleted.iter().chain(self.current()) {
             row.encode(bytes);
         }
@@ -264,15 +309,24 @@ impl<'a> KeyChanges<'a> {
 
     fn try_decode(mut bytes: &'a [u8]) -> Option<Self> {
         let number = i64::from_le_bytes(take_array(&mut bytes)?);
+        let last = RowImage::decode(bytes.split_off(..RowImage::BYTES)?)?;
         let first_record = u32::from_le_bytes(take_array(&mut bytes)?);
-        let [has_several_records, was_written, has_written, has_deleted, is_deleted_row_older] =
+        let [earlier_count] = take_array(&mut bytes)?.map(usize::from);
+        let [is_last_delete, is_complete, has_several_records, has_deleted, is_deleted_row_older, is_doubtful] =
             take_array(&mut bytes)?.map(|flag| flag != 0);
 
-        let mut changes =
-            Self { number, first_record, has_several_records, was_written, is_deleted_row_older, ..Self::default() };
-        if has_written {
-            changes.written = Some(WrittenRow::take(&mut bytes)?);
-        }
+        let mut changes = Self {
+            number,
+            last,
+            is_last_delete,
+            earlier_count,
+            is_complete,
+            first_record,
+            has_several_records,
+            is_deleted_row_older,
+            is_doubtful,
+            ..Self::default()
+        };
         if has_deleted {
             changes.deleted = Some(Row::take(&mut bytes)?);
         }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use tiderace_base::record_stamp::{LogPosition, RecordStamp, RowImage};
 
-use super::Displacement;
+use super::{Displacement, is_committed_by};
 
 /// How many displaced rows a key remembers. A deferred constraint gives a key two rows, and a repeat of its changes a few more.
 const DISPLACED_MAX: usize = 4;
@@ -175,11 +175,7 @@ impl NewestRecord {
             return false;
         }
 
-        let is_earlier = match position.committed_ms.cmp(&last.committed_ms) {
-            Ordering::Less => true,
-            Ordering::Equal => self.transaction == new.transaction(),
-            Ordering::Greater => false,
-        };
+        let is_earlier = is_committed_by(position, last, self.transaction == new.transaction());
         let is_absorbed_delete = position == last && new.is_delete && self.previous == PreviousRow::EqualAndDeleted;
         is_earlier && (position.lsn < last.lsn || is_absorbed_delete)
     }

@@ -240,7 +240,7 @@ impl Comparison<'_> {
                         | StreamOp::WindowAssign { .. }
                         | StreamOp::Untimed
                         | StreamOp::UpsertOrder(_)
-                        | StreamOp::LastChanges { .. }
+                        | StreamOp::LastChanges(_)
                 );
 
                 if is_plain && op.kind() == old_op.kind() && matches!(self.origins[new], Origin::Empty) {

@@ -112,7 +112,7 @@ pub(super) fn has_descriptor(op: &StreamOp) -> bool {
             false
         }
         O::LocalAggregate(_) | O::LocalDistinct { .. } | O::DistinctCount { .. } | O::UpsertOrder(_) => false,
-        O::Index { role: IndexRole::Secondary, .. } | O::IndexLookup(_) | O::LastChanges { .. } => false,
+        O::Index { role: IndexRole::Secondary, .. } | O::IndexLookup(_) | O::LastChanges(_) => false,
         O::Index { .. } | O::DeltaJoin(_) => true,
         O::Source(_) | O::Values(_) | O::Sink(_) | O::Materialize(_) => true,
         O::UpsertNormalize { .. } | O::KnownRows { .. } | O::RestoreMetadata { .. } | O::RowTimes { .. } => true,
@@ -160,7 +160,7 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         // Its state goes with that of the `UpsertNormalize` behind it.
         StreamOp::UpsertOrder(plan) => return Described::Step(without_column(first, plan.stamps)),
         // It may always start empty, and drops the column of stamps.
-        StreamOp::LastChanges { .. } => {
+        StreamOp::LastChanges(_) => {
             let columns = first.columns[..schema.fields().len()].into();
             return Described::Step(Flow { columns, ..first });
         }

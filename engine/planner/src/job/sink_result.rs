@@ -107,7 +107,7 @@ fn ignores_order(op: &StreamOp) -> bool {
         Op::Source(_) | Op::Values(_) | Op::Sink(_) | Op::Chain { .. } | Op::Union | Op::Unnest(_) | Op::Untimed => true,
         Op::UpsertNormalize { .. } | Op::KnownRows { .. } | Op::DeletedKeys(_) | Op::UpsertMaterialize { .. } => true,
         Op::NetChanges | Op::Distinct(_) | Op::LocalAggregate(_) | Op::LocalDistinct { .. } | Op::DistinctCount { .. } => true,
-        Op::LastChanges { .. } | Op::Join(_) | Op::CrossJoin(_) | Op::Intersect(_) | Op::Except(_) => true,
+        Op::LastChanges(_) | Op::Join(_) | Op::CrossJoin(_) | Op::Intersect(_) | Op::Except(_) => true,
         Op::Index { .. } | Op::IndexLookup(_) | Op::DeltaJoin(_) => true,
         _ => false,
     }

@@ -42,7 +42,7 @@ fn keeps_time(op: &StreamOp, is_in_rows: bool) -> bool {
         Op::RowTimes { .. } | Op::TopN(_) | Op::Deduplicate(_) | Op::ChangingOver { .. } => is_in_rows,
         Op::Values(_) | Op::Sink(_) | Op::Materialize(_) | Op::Chain { .. } | Op::Union | Op::Unnest(_) | Op::Untimed => false,
         Op::UpsertOrder(_) | Op::UpsertNormalize { .. } | Op::KnownRows { .. } => false,
-        Op::RestoreMetadata { .. } | Op::DeletedKeys(_) | Op::LastChanges { .. } | Op::UpsertMaterialize { .. } => false,
+        Op::RestoreMetadata { .. } | Op::DeletedKeys(_) | Op::LastChanges(_) | Op::UpsertMaterialize { .. } => false,
         Op::NetChanges | Op::EmitEvery { .. } | Op::EmitAfterWatermark { .. } => false,
         Op::GroupAggregate(_) | Op::Distinct(_) | Op::LocalAggregate(_) => false,
         Op::LocalDistinct { .. } | Op::DistinctCount { .. } => false,

@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::ids::NodeId;
 use crate::operators::aggregate::GroupPlan;
 use crate::operators::chain::FusedChain;
-use crate::operators::changelog::{SinkInput, Unchanged, UpsertOrderPlan};
+use crate::operators::changelog::{LastChangesPlan, SinkInput, Unchanged, UpsertOrderPlan};
 use crate::operators::join::{IndexLayout, IndexLookupPlan, IndexRole, JoinKind, JoinPlan};
 use crate::operators::lookup::{Access, Deferral, LookupPlan};
 use crate::operators::materialize::ViewHandle;
@@ -77,9 +77,7 @@ pub(crate) enum StreamOp {
     },
     DeletedKeys(DeletedKeysOp),
     /// The input has a further column with stamps.
-    LastChanges {
-        key: Vec<usize>,
-    },
+    LastChanges(LastChangesPlan),
     UpsertMaterialize {
         key: Vec<usize>,
         inputs: Vec<SinkInput>,
@@ -224,7 +222,7 @@ impl StreamOp {
             Self::Unnest(_) | Self::WindowAssign { .. } | Self::Untimed => None,
             Self::UpsertOrder(_) | Self::UpsertNormalize { .. } | Self::KnownRows { .. } | Self::RestoreMetadata { .. } => None,
             Self::RowTimes { .. } | Self::DeletedKeys(_) | Self::UpsertMaterialize { .. } | Self::NetChanges => None,
-            Self::LastChanges { .. } => None,
+            Self::LastChanges(_) => None,
             Self::EmitEvery { .. } | Self::EmitAfterWatermark { .. } | Self::TemporalFilter(_) => None,
             Self::GroupAggregate(_) | Self::Distinct(_) | Self::LocalAggregate(_) => None,
             Self::LocalDistinct { .. } | Self::DistinctCount { .. } | Self::WindowAggregate { .. } => None,
@@ -253,7 +251,7 @@ impl StreamOp {
             Self::RestoreMetadata { .. } => "RestoreMetadata",
             Self::RowTimes { .. } => "RowTimes",
             Self::DeletedKeys(_) => "DeletedKeys",
-            Self::LastChanges { .. } => "LastChanges",
+            Self::LastChanges(_) => "LastChanges",
             Self::UpsertMaterialize { .. } => "UpsertMaterialize",
             Self::NetChanges => "NetChanges",
             Self::EmitEvery { .. } => "EmitEvery",
@@ -324,7 +322,7 @@ impl StreamOp {
             | Self::CrossJoin(_)
             | Self::Index { .. }
             | Self::NetChanges
-            | Self::LastChanges { .. }
+            | Self::LastChanges(_)
             | Self::GroupAggregate(_)
             | Self::Distinct(_)
             | Self::DistinctCount { .. }
@@ -371,7 +369,7 @@ impl StreamOp {
             Self::KnownRows { rows, .. } | Self::RestoreMetadata { rows, .. } => (rows.route.clone(), None),
             Self::UpsertOrder(plan) => (plan.key.clone(), None),
             Self::DeletedKeys(op) => (op.columns.clone(), None),
-            Self::LastChanges { key } => (key.clone(), None),
+            Self::LastChanges(plan) => (plan.key.clone(), None),
             Self::Source(source) => (Vec::new(), source.spec.watermark.as_ref().map(|watermark| watermark.column)),
             Self::Sink(sink) => (sink.spec.key.clone(), None),
             Self::WindowAssign { time, .. } => (Vec::new(), column(time)),

@@ -115,7 +115,7 @@ fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
         Op::Source(_) | Op::Values(_) | Op::Sink(_) | Op::Materialize(_) => None,
         Op::Chain { .. } | Op::Union | Op::Unnest(_) | Op::Untimed => None,
         Op::UpsertOrder(_) | Op::UpsertNormalize { .. } | Op::RestoreMetadata { .. } => None,
-        Op::DeletedKeys(_) | Op::LastChanges { .. } | Op::UpsertMaterialize { .. } | Op::NetChanges => None,
+        Op::DeletedKeys(_) | Op::LastChanges(_) | Op::UpsertMaterialize { .. } | Op::NetChanges => None,
         Op::LocalAggregate(_) | Op::LocalDistinct { .. } | Op::DistinctCount { .. } | Op::SessionAssign(_) => None,
         Op::Join(_) | Op::CrossJoin(_) | Op::WindowJoin(_) | Op::IntervalJoin(_) => None,
         Op::Index { .. } | Op::IndexLookup(_) | Op::DeltaJoin(_) => None,

@@ -136,7 +136,7 @@ fn copied(name: &str, query: &str, rounds: Vec<Vec<(usize, Value)>>) -> Vec<Stri
     for (round, records) in rounds.into_iter().enumerate() {
         send(name, records);
         let pipeline = kept(&sql, directory.path()).cores(1 + round % 2).start().unwrap();
-        assert!(!pipeline.explain().contains("UpsertNormalize"), "a copy keeps no rows");
+        assert!(!pipeline.explain().contains("UpsertNormalize"), "a copy does not keep all rows");
         until(|| status(&pipeline, "t").behind == Some(0));
         pipeline.stop().unwrap();
     }
@@ -155,6 +155,11 @@ fn a_copy_has_the_rows_of_its_table() {
 #[test]
 fn a_copy_has_the_rows_of_a_table_whose_keys_are_swapped() {
     copies_follow_random_histories("repeats-swapped", Keys::Swap);
+}
+
+#[test]
+fn a_copy_has_the_rows_of_a_table_whose_equal_rows_move_freely() {
+    copies_follow_random_histories("repeats-moved", Keys::MoveFreely);
 }
 
 fn copies_follow_random_histories(prefix: &str, keys: Keys) {

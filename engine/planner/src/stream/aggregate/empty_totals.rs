@@ -120,7 +120,7 @@ fn through_node(plan: &StreamPlan, node: &StreamNode, inputs: &[&[Row]]) -> Resu
         | Op::Index { .. }
         | Op::DeltaJoin(_)
         | Op::NetChanges
-        | Op::LastChanges { .. }
+        | Op::LastChanges(_)
         | Op::RowTimes { .. }
         | Op::Materialize(_)
         | Op::EmitEvery { .. }

@@ -1,6 +1,6 @@
 //! Plans a copy of a topic whose producer may repeat changes: a filter and a projection into a table with the same key.
 //!
-//! Other readers of such a topic keep the last row of each key. A copy keeps no rows, and takes each key's last change.
+//! Other readers of such a topic keep the last row of each key. A copy keeps only recent rows, and takes each key's last change.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use crate::bind::table::PlannedTable;
 use crate::error::Result;
 use crate::expr::plans::peel;
 use crate::expr::unqualified;
+use crate::operators::changelog::LastChangesPlan;
 use crate::runtime::graph::Route;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
@@ -63,7 +64,8 @@ pub(super) fn last_changes_of_stamped(builder: &mut Builder<'_>, stamped: &Strea
         .shown(shown)
         .detail("takes the last change of each key in a tick, as the producer may repeat changes");
     let edge = Edge { from: stamped.node, port: stamped.port, route: Route::Hash(key.to_vec()) };
-    let node = builder.add(StreamOp::LastChanges { key: key.to_vec() }, vec![edge], schema, info);
+    let plan = LastChangesPlan { key: key.to_vec(), consistency: builder.consistency };
+    let node = builder.add(StreamOp::LastChanges(plan), vec![edge], schema, info);
 
     let stream = Stream::behind(node, columns, stamped.roles[..width].to_vec(), stamped.kind, stamped.has_watermark);
     Ok(Stream { unique_keys: vec![key.to_vec()], partitioned_at: Some((node, key.to_vec())), ..stream })

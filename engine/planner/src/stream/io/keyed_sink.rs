@@ -207,7 +207,7 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
     }
 
     // `LastChanges` passes on the deletes of unknown rows too, unless a filter has dropped them.
-    let is_copy = matches!(builder.plan[rows.stream.node].op, StreamOp::LastChanges { .. });
+    let is_copy = matches!(builder.plan[rows.stream.node].op, StreamOp::LastChanges(_));
     deletes.retain(|deletes| !is_copy || deletes.origin.is_filtered);
 
     // A sink takes a key without a net change in the epoch for one without a row, which only holds for these plans.
