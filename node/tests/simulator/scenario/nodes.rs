@@ -147,6 +147,19 @@ impl Scenario<Cluster> {
         let table = self.workload.main_table();
         let repeated = source::repeated_reads(table);
 
+        self.move_out_and_back(victim);
+        // As in a rolling update, the next one leaves as soon as its standby is back.
+        let workers = self.deployment.layout.processes();
+        self.move_out_and_back((victim + workers - 1) % workers);
+        self.expect_rows("after a worker's return");
+
+        match source::repeated_reads(table) - repeated {
+            0 => trace::count("returns at a checkpoint"),
+            records => trace::violation(Promise::PlannedMoves, format!("{records} records were read again")),
+        }
+    }
+
+    fn move_out_and_back(&mut self, victim: usize) {
         self.produce_during_a_move();
         self.supervisor.hosts().lost = Some(victim);
         self.supervisor.terminate(victim);
@@ -159,16 +172,10 @@ impl Scenario<Cluster> {
         self.produce_during_a_move();
         self.supervisor.hosts().lost = None;
         self.expect("a worker to get its work back", |cluster| cluster.is_at_home(victim));
-        self.expect_rows("after a worker's return");
-
-        match source::repeated_reads(table) - repeated {
-            0 => trace::count("returns at a checkpoint"),
-            records => trace::violation(Promise::PlannedMoves, format!("{records} records were read again")),
-        }
     }
 
     fn produce_during_a_move(&mut self) {
-        self.percent = (self.percent + 20).min(99);
+        self.percent = (self.percent + 10).min(99);
         source::produce(self.percent, MOVE_US);
     }
 
