@@ -28,17 +28,19 @@ impl<'a> Row<'a> {
 
     /// An equal row that comes later in the log is a second one, under a deferred constraint.
     fn repeats(&self, earlier: &Self) -> bool {
-        self.is_same(earlier) && !self.is_later_than(earlier)
-    }
-
-    fn is_later_than(&self, earlier: &Self) -> bool {
         let transactions_since = self.image.transaction.wrapping_sub(earlier.image.transaction).cast_signed();
-        match (self.image.position, earlier.image.position) {
+        let is_later = match (self.image.position, earlier.image.position) {
             // A row of a snapshot has the position and the time of the snapshot.
             _ if earlier.image.overwrites => transactions_since != 0,
-            (Some(own), Some(other)) => (own.committed_ms, own.lsn) > (other.committed_ms, other.lsn),
+            (Some(_), Some(_)) => self.is_after(earlier),
             _ => transactions_since > 0,
-        }
+        };
+        self.is_same(earlier) && !is_later
+    }
+
+    fn is_after(&self, earlier: &Self) -> bool {
+        let (Some(own), Some(other)) = (self.image.position, earlier.image.position) else { return false };
+        (own.committed_ms, own.lsn) > (other.committed_ms, other.lsn)
     }
 
     /// Whether the log proves that the change `self` comes after `earlier` in one transaction.
@@ -98,7 +100,10 @@ impl Evidence<'_> {
 /// What a delete proves about its table.
 #[derive(Default)]
 pub(super) struct Proof {
+    /// A row was deleted after another one had been inserted with its key.
     pub had_two_rows: bool,
+    /// The later of two rows was deleted. An ordinary key looks like that too, after a `TRUNCATE` that the producer has skipped.
+    pub kept_earlier_row: bool,
     pub had_unknown_row: bool,
 }
 
@@ -141,14 +146,18 @@ impl<'a> KeyChanges<'a> {
         self.first_record = stamp.value_hash;
     }
 
-    /// Whether a later epoch may need the key's rows.
-    pub(super) fn is_deferrable(&self) -> bool {
-        self.last.is_deferrable
+    /// Whether a later epoch may need the key's rows. A doubtful key would only push out keys whose rows are known.
+    pub(super) fn is_worth_keeping(&self) -> bool {
+        self.last.is_deferrable && !self.is_doubtful
     }
 
-    /// When the key got its row, if it has one: 0 if the record doesn't say.
-    pub(super) fn committed_ms(&self) -> Option<i64> {
-        Some(self.current().last()?.image.position.map_or(0, |position| position.committed_ms))
+    pub(super) fn has_row(&self) -> bool {
+        self.current_count > 0
+    }
+
+    /// When the key's last change was committed; 0 if the record doesn't say.
+    pub(super) fn committed_ms(&self) -> i64 {
+        self.last.position.map_or(0, |position| position.committed_ms)
     }
 
     fn current(&self) -> &[Row<'a>] {
@@ -233,8 +242,12 @@ impl<'a> KeyChanges<'a> {
 
         if let Some(&left) = self.current().last() {
             self.note_deleted(row, is_older);
-            let (first, second) = if at == self.current_count { (left, inserted) } else { (inserted, left) };
-            return Proof { had_two_rows: second.is_later_than(&first) && row.follows(&second), had_unknown_row: false };
+            let was_latest = at == self.current_count;
+            return Proof {
+                had_two_rows: !was_latest && left.is_after(&inserted) && row.follows(&left),
+                kept_earlier_row: was_latest && inserted.is_after(&left) && row.follows(&inserted),
+                had_unknown_row: false,
+            };
         }
 
         // The sink may have a row that this one displaced. With an ordinary key it may only have this one, from an earlier run.
@@ -257,7 +270,7 @@ impl<'a> KeyChanges<'a> {
 
         self.is_complete = true;
         self.note_deleted(row, true);
-        Proof { had_two_rows, had_unknown_row }
+        Proof { had_two_rows, had_unknown_row, kept_earlier_row: false }
     }
 
     fn note_deleted(&mut self, row: Row<'a>, is_older: bool) {

@@ -43,8 +43,8 @@ pub struct LastChanges {
     consistency: Consistency,
     /// Numbers the changes. It keeps up with the clock, so that it also grows from one run to the next.
     number: i64,
-    /// The names of the key's columns, for messages.
-    key_names: String,
+    /// Tells the user which copy a message means.
+    column_names: String,
     /// A hash of the columns' types. It is part of each stored key, as an edit may change them.
     layout: u32,
     /// The other columns, each with what Debezium sends for a value that it doesn't know.
@@ -63,7 +63,7 @@ impl LastChanges {
     /// `output` has the columns without the stamp.
     pub fn new(output: &SchemaRef, plan: &LastChangesPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
-        let names: Vec<&str> = plan.key.iter().map(|at| output.field(*at).name().as_str()).collect();
+        let names = Vec::from_iter(output.fields().iter().map(|field| field.name().trim_start_matches('_')));
         let types = Vec::from_iter(output.fields().iter().map(|field| format!("{} {}", field.data_type(), field.is_nullable())));
         let others = (0..output.fields().len()).filter(|at| !plan.key.contains(at));
 
@@ -74,7 +74,7 @@ impl LastChanges {
             tables,
             consistency: plan.consistency,
             number: 0,
-            key_names: names.join(", "),
+            column_names: names.join(", "),
             layout: RowImage::of(types.join(",").as_bytes()).hash,
             blanks: others.map(|at| (at, ScalarValue::new_default(output.field(at).data_type()).ok())).collect(),
             codec: KeyCodec::new(output, &plan.key)?,
@@ -88,17 +88,15 @@ impl LastChanges {
         })
     }
 
-    /// Fails once it is known that a key is deferred, if the copy has relied on the opposite.
     fn check_findings(&self, shard: &mut Shard) -> Result<()> {
-        let may_lack_rows = self.findings.deferred_key.holds(shard) && self.findings.doubtful_delete.holds(shard);
-        if !may_lack_rows || self.consistency == Consistency::Lenient {
+        if !self.findings.may_lack_rows(shard) || self.consistency == Consistency::Lenient {
             return Ok(());
         }
 
         let message = format!(
-            "the primary key ({}) of a copied topic is deferrable, as it has had two rows within a transaction, and the copy \
-             no longer knows all earlier rows. It may have deleted keys that still have a row",
-            self.key_names
+            "a key of a copied topic has had two rows, as a deferrable key can, and the copy no longer knows all earlier rows. \
+             It may have deleted keys that still have a row (columns: {})",
+            self.column_names
         );
         let hint = format!("{KEEP_ALL_ROWS}; or, to go on although rows may be missing, SET 'consistency' = 'lenient'");
         Err(Diagnostic::new(Code::RecordsGone, message).hint(hint))
@@ -170,13 +168,16 @@ impl Operator for LastChanges {
             self.changed.set(cx.shard, 0, hash, &self.key, &self.stored);
 
             if proof.had_unknown_row && forgotten_ms.is_none() {
-                self.findings.unknown_rows.note(cx.shard, hash);
-                forgotten_ms = self.findings.unknown_rows.get(cx.shard);
+                self.findings.unknown_rows.set(cx.shard, hash, 0);
+                forgotten_ms = Some(0);
+            }
+            if proof.kept_earlier_row {
+                self.findings.earlier_row.set(cx.shard, hash, changes.committed_ms());
             }
             if proof.had_two_rows && !is_deferred {
-                self.findings.deferred_key.note(cx.shard, hash);
+                self.findings.deferred_key.set(cx.shard, hash, changes.committed_ms());
                 is_deferred = true;
-                warn_of_deferred_key(&self.key_names);
+                warn_of_deferred_key(&self.column_names);
             }
         }
 
@@ -196,10 +197,14 @@ impl Operator for LastChanges {
             }
 
             let hash = self.due.keys.hashes[at];
-            if changes.is_doubtful && self.findings.doubtful_delete.note(cx.shard, hash) {
-                warn_of_doubtful_delete(&self.key_names);
+            if changes.is_doubtful {
+                if !self.findings.doubtful_delete.holds(cx.shard) {
+                    warn_of_doubtful_delete(&self.column_names);
+                }
+                self.findings.doubtful_delete.set(cx.shard, hash, changes.committed_ms());
+                self.check_findings(cx.shard)?;
             }
-            if changes.is_deferrable() {
+            if changes.is_worth_keeping() {
                 changes.settled().encode(&mut self.stored);
                 self.recent.insert(cx.shard, hash, self.due.keys.key(at), changes.number, &self.stored);
             }
@@ -225,14 +230,17 @@ fn is_blank(column: &dyn Array, at: usize, blank: Option<&ScalarValue>) -> bool 
 }
 
 #[cold]
-fn warn_of_deferred_key(key: &str) {
-    tracing::warn!(key, "a key of a copied topic had two rows within a transaction, so the job now keeps each key's last row");
+fn warn_of_deferred_key(columns: &str) {
+    tracing::warn!(
+        columns,
+        "a key of a copied topic had two rows within a transaction, so the job now keeps each key's last row"
+    );
 }
 
 #[cold]
-fn warn_of_doubtful_delete(key: &str) {
+fn warn_of_doubtful_delete(columns: &str) {
     tracing::warn!(
-        key,
+        columns,
         hint = format!("only if the source's primary key is deferrable: {KEEP_ALL_ROWS}"),
         "a copy has deleted a key whose earlier rows it no longer knows, and that the same transaction may have given a row. \
          That is right unless the key is deferrable"
@@ -375,6 +383,17 @@ mod tests {
         assert_eq!(value(&[&table, &pair]), Ok(None));
         assert_eq!(value(&[&table, &pair, &displacement(3)]), Err(Code::RecordsGone));
         assert!(run(Consistency::Lenient, &[&table, &pair, &displacement(3)]).is_ok());
+    }
+
+    #[test]
+    fn a_row_that_returns_stops_the_copy_only_in_the_transaction_of_a_doubtful_delete() {
+        let table = large_table();
+        let after_truncate = [(1, MANY - 1, 6, 3), (-1, MANY - 1, 6, 3)];
+        assert_eq!(value(&[&table, &[(1, 0, 5, 2), (-1, 0, 5, 2)], &after_truncate]), Ok(None));
+
+        let shift = Vec::from_iter((0..MANY).flat_map(|key| [(-1, key, 5, 2), (1, key + 1, 5, 2)]));
+        let epochs = Vec::from_iter([&table[..]].into_iter().chain(shift.chunks(1_001)));
+        assert_eq!(value(&epochs), Err(Code::RecordsGone));
     }
 
     #[test]

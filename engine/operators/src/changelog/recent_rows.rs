@@ -94,8 +94,9 @@ impl RecentRows {
         for at in 0..self.oldest.len() {
             let hash = self.oldest.keys.hashes[at];
             let Some(stored) = rows.get(hash, self.oldest.keys.key(at)) else { continue };
-            if let Some(committed_ms) = KeyChanges::decode(stored)?.committed_ms() {
-                last = Some((hash, committed_ms));
+            let changes = KeyChanges::decode(stored)?;
+            if changes.has_row() {
+                last = Some((hash, changes.committed_ms()));
             }
         }
         rows.remove_all(&self.oldest.keys.as_batch());
