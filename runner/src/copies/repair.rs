@@ -72,10 +72,8 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
     let standbys = {
         let mut state = holder.turn(link)?;
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
-            match survey.answers.get(&worker) {
-                Some(standing) if standing.position.is_none() => state.remove(worker, owner, "its copy is missing or damaged"),
-                None if link.transport.is_silent(worker) => state.remove(worker, owner, "it does not answer"),
-                Some(_) | None => {}
+            if survey.answers.get(&worker).is_some_and(|standing| standing.position.is_none()) {
+                state.remove(worker, owner, "its copy is missing or damaged");
             }
         }
 
@@ -87,7 +85,8 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         Vec::from_iter(state.standbys.keys().copied())
     };
 
-    if standbys.iter().any(|worker| !survey.answers.contains_key(worker)) {
+    // A silent standby stays current until it misses a write or is replaced. It may be the one that is about to take over.
+    if standbys.iter().any(|worker| !survey.answers.contains_key(worker) && !link.transport.is_silent(*worker)) {
         return Ok(false);
     }
 

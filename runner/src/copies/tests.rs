@@ -571,6 +571,21 @@ fn a_repair_leaves_out_a_copy_that_does_not_fit_until_there_is_room() {
 }
 
 #[test]
+fn a_silent_standby_that_has_missed_no_write_stays_current_until_it_is_replaced() {
+    let (job, _claim) = Job::running(3, 2);
+    job.write(2, 2, TABLES, &vec![2; LARGE_BYTES]);
+    job.copies(2).set_capacity(room_for(1));
+    job.cut_off(&[1]);
+
+    assert!(eventually(|| job.copies(0).workers_without_room(0) == [2]));
+    assert_eq!(job.copies(2).standbys(0), [1]);
+
+    job.copies(2).set_capacity(room_for(2));
+    job.copies(0).forget_refusals(0, |_| true);
+    job.expect_standbys(0, &[2]);
+}
+
+#[test]
 fn a_copy_makes_room_for_the_next_checkpoint_of_its_standby() {
     for is_idle in [false, true] {
         let (job, claim) = Job::running(3, 2);
