@@ -101,7 +101,7 @@ impl RecentRows {
         }
         rows.remove_all(&self.oldest.keys.as_batch());
 
-        self.count -= self.oldest.len();
+        self.count = self.count.saturating_sub(self.oldest.len());
         self.bytes = self.bytes.saturating_sub(self.oldest.values.iter().map(decode_size).sum());
         Ok(last)
     }
