@@ -32,9 +32,9 @@ use crate::diagnostics::written_names::as_written;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::{self, Given, literal, quoted};
 use crate::normalize::{self, numbers, size};
-use crate::optimize::event_order::TIMED_TABLE;
 use crate::parse::ast::StatementKind;
 use crate::parse::statement::query;
+use crate::parse::table_mark::TableMark;
 use crate::parse::types::{sql_name, time_digits};
 use crate::parse::{keyword, names, options_hint, shorthand, tokens};
 use crate::stream::join::partial_functions::explain_batch_keys;
@@ -359,7 +359,7 @@ impl Read<'_> {
         };
 
         let Some(watermark) = &def.watermark else { return named(alias) };
-        let relation = named(relations::alias(&format!("{TIMED_TABLE}{}", watermark.column)))?;
+        let relation = named(relations::alias(&TableMark::EventTime { column: watermark.column }.alias()))?;
         Ok(derived(scopes::select_from(vec![TableWithJoins { relation, joins: Vec::new() }]), alias))
     }
 

@@ -1,23 +1,15 @@
-//! The hint `JOIN_ORDER(a, b, …)`. Like [`STATE_TTL`](super::state_ttl), it reaches the planner as an alias of each table.
+//! The hint `JOIN_ORDER(a, b, …)`. It reaches the planner as a [`TableMark`] on each table.
 
-use sqlparser::ast::{Ident, Query, Select, SetExpr};
+use sqlparser::ast::{Query, Select, SetExpr};
 use sqlparser::tokenizer::{Token, Tokenizer};
 
-use super::state_ttl::{aliased, keeps_rows, name_of};
+use super::state_ttl::{keeps_rows, marked, name_of};
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::dialect::TideraceDialect;
-use crate::parse::marker::marker;
+use crate::parse::table_mark::TableMark;
 use crate::parse::tokens::span_of_node;
 
 pub(crate) const NAME: &str = "JOIN_ORDER";
-/// Followed by the table's place in the hint, and the number of tables there.
-const ALIAS: &str = marker!("join_order ");
-
-/// The place and the number of tables that an alias stands for.
-pub(crate) fn of_alias(alias: &str) -> Option<(usize, usize)> {
-    let (place, count) = alias.strip_prefix(ALIAS)?.split_once(' ')?;
-    Some((place.parse().ok()?, count.parse().ok()?))
-}
 
 /// Applies the hint of each SELECT of `query`, not those of its subqueries.
 pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
@@ -59,8 +51,7 @@ fn in_select(select: &mut Select) -> Result<()> {
             return Err(Diagnostic::new(Code::UnknownHint, message).hint("use the table's alias if it has one"));
         };
 
-        let alias = Ident::with_quote('"', format!("{ALIAS}{place} {}", tables.len()));
-        **relation = aliased(aliased(relation.clone(), alias), name);
+        **relation = marked(relation.clone(), TableMark::JoinOrder { place, count: tables.len() }, name);
     }
 
     Ok(())

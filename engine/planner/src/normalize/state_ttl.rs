@@ -1,7 +1,4 @@
-//! The hint `STATE_TTL('table' = '1 d', …)`.
-//!
-//! A logical plan has no place for hints. So the table becomes `(SELECT * FROM table AS marker) AS table`: filters and projections
-//! pass through an alias, no rule removes it, and the join above finds it.
+//! The hint `STATE_TTL('table' = '1 d', …)`. It reaches the planner as a [`TableMark`] on each table.
 
 use sqlparser::ast::{Ident, JoinOperator, ObjectName, Query, Select, SetExpr, TableAlias, TableFactor};
 use sqlparser::tokenizer::{Token, Tokenizer};
@@ -9,29 +6,16 @@ use sqlparser::tokenizer::{Token, Tokenizer};
 use crate::connect::parse_duration;
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::dialect::TideraceDialect;
-use crate::parse::marker::marker;
 use crate::parse::names;
 use crate::parse::statement::query;
+use crate::parse::table_mark::TableMark;
 use crate::parse::tokens::span_of_node;
 
 pub(crate) const NAME: &str = "STATE_TTL";
-const ALIAS: &str = marker!("state_ttl ");
-/// The alias prefix for the only table of a SELECT, followed by the TTL and the hint's position.
-const ALIAS_OF_KEYS: &str = marker!("key_ttl ");
 
 /// A time to live in µs; 0 is for ever.
 pub(crate) fn parse_us(text: &str) -> Option<i64> {
     if text.trim() == "0" { Some(0) } else { i64::try_from(parse_duration(text)?.as_micros()).ok() }
-}
-
-/// The time to live that an alias stands for.
-pub(crate) fn of_alias(alias: &str) -> Option<i64> {
-    alias.strip_prefix(ALIAS)?.parse().ok()
-}
-
-/// Like `of_alias`, for the keys of a grouping, a Top-N or an OVER window.
-pub(crate) fn of_keys(alias: &str) -> Option<i64> {
-    alias.strip_prefix(ALIAS_OF_KEYS)?.split(' ').next()?.parse().ok()
 }
 
 /// Applies the hints of each SELECT of `query`, not those of its subqueries.
@@ -50,7 +34,7 @@ fn body(set: &mut SetExpr) -> Result<()> {
     }
 }
 
-fn in_select(select: &mut Select, place: usize) -> Result<()> {
+fn in_select(select: &mut Select, offset: usize) -> Result<()> {
     let mut given = Vec::new();
     for hint in select.optimizer_hints.iter().filter(|hint| hint.text.to_ascii_uppercase().contains(NAME)) {
         given.extend(arguments(&hint.text).ok_or_else(|| {
@@ -90,8 +74,8 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
                 .hint("for a GROUP BY, put the join in a subquery and name that subquery in the hint"));
         }
 
-        let alias = if is_alone { format!("{ALIAS_OF_KEYS}{ttl_us} {place}") } else { format!("{ALIAS}{ttl_us}") };
-        **relation = aliased(aliased(relation.clone(), Ident::with_quote('"', alias)), name);
+        let mark = if is_alone { TableMark::KeyTtl { ttl_us, offset } } else { TableMark::RowTtl { ttl_us } };
+        **relation = marked(relation.clone(), mark, name);
     }
 
     Ok(())
@@ -134,8 +118,13 @@ pub(super) fn name_of(relation: &TableFactor) -> Option<Ident> {
     }
 }
 
+/// The relation with a mark, under its own `name`.
+pub(super) fn marked(relation: TableFactor, mark: TableMark, name: Ident) -> TableFactor {
+    aliased(aliased(relation, Ident::with_quote('"', mark.alias())), name)
+}
+
 /// `(SELECT * FROM relation) AS name`.
-pub(super) fn aliased(relation: TableFactor, name: Ident) -> TableFactor {
+fn aliased(relation: TableFactor, name: Ident) -> TableFactor {
     let mut subquery = query::select_all(ObjectName::from(vec![name.clone()])).query;
     if let SetExpr::Select(select) = subquery.body.as_mut() {
         select.from[0].relation = relation;

@@ -13,13 +13,12 @@ use super::row_order::is_unordered;
 use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, column_at, columns, project};
 use crate::parse::marker::marker;
+use crate::parse::table_mark::TableMark;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 use crate::tree::{PlanWalk, Walk};
 
-/// The start of the alias of such a table. The index of its event time follows.
-pub(crate) const TIMED_TABLE: &str = marker!("timed ");
-/// The columns that order its rows.
+/// The columns that order the rows of such a table.
 const ORDER: [&str; 2] = [marker!("arrival"), marker!("event time")];
 
 /// Orders each such call by event time, then by arrival. They skip NULLs.
@@ -60,9 +59,7 @@ fn order_columns(plan: &LogicalPlan) -> Vec<Expr> {
 fn with_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     use LogicalPlan as P;
 
-    if let P::SubqueryAlias(alias) = plan
-        && let Some(time) = alias.alias.table().strip_prefix(TIMED_TABLE).and_then(|at| at.parse().ok())
-    {
+    if let Some(TableMark::EventTime { column: time }) = TableMark::of(plan) {
         let numbered = P::Window(Window::try_new(vec![row_number().alias(ORDER[0])], Arc::new(plan.clone()))?);
         let exprs = [columns(numbered.schema()), vec![column_at(plan.schema(), time).alias(ORDER[1])]].concat();
         return project(numbered, exprs).map(Some);

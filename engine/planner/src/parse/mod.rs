@@ -22,6 +22,7 @@ pub(crate) mod script;
 pub(crate) mod shorthand;
 pub(crate) mod statement;
 pub(crate) mod syntax_error;
+pub(crate) mod table_mark;
 pub(crate) mod time_join;
 pub(crate) mod tokens;
 pub mod types;

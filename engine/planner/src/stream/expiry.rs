@@ -8,18 +8,25 @@ use super::builder::Builder;
 use super::properties::ChangeKind;
 use crate::error::{Code, Result};
 use crate::ids::NodeId;
-use crate::normalize::state_ttl;
 use crate::operators::expiry::ExpiryPlan;
 use crate::parse::interval;
+use crate::parse::table_mark::TableMark;
 use crate::stream::plan::Retention;
 use crate::tree::Walk;
 
-/// The hints of a job, by the aliases that stand for them.
+/// See [`TableMark::KeyTtl`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Hint {
+    ttl_us: i64,
+    offset: usize,
+}
+
+/// The hints of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     /// The hint on the input of the operator being planned.
-    current: Option<String>,
-    used: HashSet<String>,
+    current: Option<Hint>,
+    used: HashSet<Hint>,
 }
 
 impl Hints {
@@ -30,11 +37,11 @@ impl Hints {
 
     /// Selects the hint for the next operator, which reads the already planned `input`.
     pub(crate) fn select(&mut self, input: &LogicalPlan) {
-        self.current = hint_for_reader(input).map(str::to_owned);
+        self.current = hint_for_reader(input);
     }
 }
 
-fn hint_for_reader(mut input: &LogicalPlan) -> Option<&str> {
+fn hint_for_reader(mut input: &LogicalPlan) -> Option<Hint> {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
     while hint(input).is_none() && matches!(input, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_)) {
         input = input.inputs()[0];
@@ -42,17 +49,17 @@ fn hint_for_reader(mut input: &LogicalPlan) -> Option<&str> {
     hint(input)
 }
 
-fn hint(plan: &LogicalPlan) -> Option<&str> {
-    let LogicalPlan::SubqueryAlias(alias) = plan else { return None };
-    Some(alias.alias.table()).filter(|name| state_ttl::of_keys(name).is_some())
+fn hint(plan: &LogicalPlan) -> Option<Hint> {
+    let TableMark::KeyTtl { ttl_us, offset } = TableMark::of(plan)? else { return None };
+    Some(Hint { ttl_us, offset })
 }
 
 /// The time to live of the operator which is being planned, if it has a key.
 pub(crate) fn ttl_us(builder: &mut Builder<'_>, keys: &[usize]) -> Option<i64> {
     keys.first()?;
     let hints = &mut builder.ttl_hints;
-    hints.used.extend(hints.current.clone());
-    hinted_or_set_us(builder, builder.ttl_hints.current.as_deref())
+    hints.used.extend(hints.current);
+    hinted_or_set_us(builder, builder.ttl_hints.current)
 }
 
 /// The time to live of an operator with a key that will read `input`.
@@ -60,8 +67,8 @@ pub(crate) fn ttl_us_of_reader(builder: &Builder<'_>, input: &LogicalPlan) -> Op
     hinted_or_set_us(builder, hint_for_reader(input))
 }
 
-fn hinted_or_set_us(builder: &Builder<'_>, hint: Option<&str>) -> Option<i64> {
-    Some(hint.and_then(state_ttl::of_keys).unwrap_or(builder.joins.state_ttl_us)).filter(|us| *us > 0)
+fn hinted_or_set_us(builder: &Builder<'_>, hint: Option<Hint>) -> Option<i64> {
+    Some(hint.map_or(builder.joins.state_ttl_us, |hint| hint.ttl_us)).filter(|us| *us > 0)
 }
 
 /// The state that an operator keeps per key.
@@ -127,7 +134,7 @@ pub(crate) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Res
 
 /// Refuses a statement with a hint that no operator has used.
 pub(crate) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
-    let is_unused = |node: &LogicalPlan| hint(node).is_some_and(|name| !builder.ttl_hints.used.contains(name));
+    let is_unused = |node: &LogicalPlan| hint(node).is_some_and(|hint| !builder.ttl_hints.used.contains(&hint));
     if !plan.exists(|node| Ok(is_unused(node) && !is_superseded(builder, node))).unwrap_or(false) {
         return Ok(());
     }

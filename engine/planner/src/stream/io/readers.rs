@@ -11,8 +11,8 @@ use crate::bind::windows::session_call;
 use crate::bind::windows::window_call::WindowTvf;
 use crate::bind::windows::window_value::TIME_OF_WINDOW;
 use crate::expr::{clock, column_at, plain_column};
-use crate::normalize::state_ttl;
 use crate::optimize::time_join::{Kind, TimeJoin};
+use crate::parse::table_mark::TableMark;
 
 /// The first operator with state that a table's rows reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -126,10 +126,9 @@ impl Readers {
             return self.walk(&join.right, if join.kind == Kind::Temporal { Reader::Versions } else { Reader::Stateless }, false);
         }
 
-        if let LogicalPlan::SubqueryAlias(alias) = plan {
-            let name = alias.alias.table();
-            let hint_us = state_ttl::of_keys(name).or(state_ttl::of_alias(name)).filter(|us| *us > 0);
-            self.shortest_hint_us = self.shortest_hint_us.into_iter().chain(hint_us).min();
+        let mark = TableMark::of(plan);
+        if let Some(TableMark::KeyTtl { ttl_us: ttl_us @ 1.., .. } | TableMark::RowTtl { ttl_us: ttl_us @ 1.. }) = mark {
+            self.shortest_hint_us = self.shortest_hint_us.into_iter().chain([ttl_us]).min();
         }
         self.matched.extend(PatternMatch::of(plan).and_then(positions::table_of).map(str::to_owned));
 
@@ -146,9 +145,9 @@ impl Readers {
                 }
                 return;
             }
-            LogicalPlan::SubqueryAlias(alias) => match (above, state_ttl::of_keys(alias.alias.table())) {
-                (Reader::Groups, Some(0)) => Reader::Total,
-                (Reader::Groups, Some(_)) => Reader::Expiring,
+            LogicalPlan::SubqueryAlias(_) => match (above, mark) {
+                (Reader::Groups, Some(TableMark::KeyTtl { ttl_us: 0, .. })) => Reader::Total,
+                (Reader::Groups, Some(TableMark::KeyTtl { .. })) => Reader::Expiring,
                 _ => above,
             },
             LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::Union(_) | LogicalPlan::Unnest(_) => above,

@@ -4,14 +4,18 @@ use datafusion::logical_expr::{Join, LogicalPlan};
 
 use super::partial_functions;
 use crate::error::{Code, Result};
-use crate::normalize::state_ttl;
+use crate::parse::table_mark::TableMark;
 use crate::settings::joins::JoinSettings;
 use crate::stream::builder::Builder;
 use crate::stream::expiry::is_superseded;
 
 pub(crate) fn hinted_us(input: &LogicalPlan) -> Option<i64> {
+    if let Some(TableMark::RowTtl { ttl_us }) = TableMark::of(input) {
+        return Some(ttl_us);
+    }
+
     match input {
-        LogicalPlan::SubqueryAlias(alias) => state_ttl::of_alias(alias.alias.table()).or_else(|| hinted_us(&alias.input)),
+        LogicalPlan::SubqueryAlias(alias) => hinted_us(&alias.input),
         LogicalPlan::Projection(projection) => hinted_us(&projection.input),
         LogicalPlan::Filter(filter) => hinted_us(&filter.input),
         _ => None,

@@ -26,7 +26,7 @@ use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::references;
 use crate::expr::rule::Rewritten;
-use crate::normalize::join_order;
+use crate::parse::table_mark::TableMark;
 use crate::settings::joins::JoinStrategy;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
@@ -128,9 +128,7 @@ impl<'a, 't> Orderer<'a, 't> {
         let mut hints = 0;
         let _always_walks = query.apply(|node| {
             has_joins |= matches!(node, LogicalPlan::Join(_));
-            hints += usize::from(
-                matches!(node, LogicalPlan::SubqueryAlias(alias) if join_order::of_alias(alias.alias.table()).is_some()),
-            );
+            hints += usize::from(matches!(TableMark::of(node), Some(TableMark::JoinOrder { .. })));
             Ok(TreeNodeRecursion::Continue)
         });
 
@@ -354,8 +352,12 @@ fn not_movable() -> Diagnostic {
 }
 
 fn hint_of(input: &LogicalPlan) -> Option<(usize, usize)> {
+    if let Some(TableMark::JoinOrder { place, count }) = TableMark::of(input) {
+        return Some((place, count));
+    }
+
     match input {
-        LogicalPlan::SubqueryAlias(alias) => join_order::of_alias(alias.alias.table()).or_else(|| hint_of(&alias.input)),
+        LogicalPlan::SubqueryAlias(alias) => hint_of(&alias.input),
         LogicalPlan::Projection(projection) => hint_of(&projection.input),
         LogicalPlan::Filter(filter) => hint_of(&filter.input),
         _ => None,
