@@ -22,7 +22,6 @@ use crate::model::names::{FIELD_MANAGER, JOB_LABEL};
 
 /// How long a small check pod waits for a node, as an autoscaler may add one.
 const ROOM_WAIT: SignedDuration = SignedDuration::from_secs(20);
-const NO_ROOM: &str = "no node has room for the plan check, so it is started again without requests";
 
 /// Whether the pod of a check would be scheduled if it requested nothing, as beside a worker that fills its node.
 fn lacks_room(check: &DynamicObject, problem: &Reason, now: Timestamp) -> bool {
@@ -93,7 +92,11 @@ impl Context {
                 "the pod of the plan check with {image} was evicted or deleted; the check is started again"
             )),
             None => match self.check_problem(job, &found, &pods.items, now).await? {
-                Some(problem) if lacks_room(&found, &problem, now) => Check::Broken(format!("{NO_ROOM}: {}", problem.message)),
+                Some(problem) if lacks_room(&found, &problem, now) => {
+                    self.cache.passes.note_no_room(&job.uid, &key);
+                    let why = problem.message;
+                    Check::Broken(format!("no node has room for the plan check, so it is started again without requests: {why}"))
+                }
                 problem => return Ok(Check::Running(problem)),
             },
         };
@@ -203,7 +206,7 @@ impl Context {
         let mut object = input.check_job_after(size, state_owner(&job.spec, status), status.state.plan_version);
         object["metadata"]["name"] = json!(key);
 
-        if has_room && matches!(&observation.observed.check, Check::Broken(why) if why.starts_with(NO_ROOM)) {
+        if self.cache.passes.take_no_room(&job.uid, &key) && has_room {
             let mut pod = input.check_pod(size);
             request_nothing(&mut pod);
             if self.takes_pod(&job.namespace, &pod).await? {

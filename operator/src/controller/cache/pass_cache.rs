@@ -21,6 +21,8 @@ pub struct PassResults {
     check: Option<(String, Check, Duration)>,
     /// The number of consecutive failed checks.
     check_failures: u32,
+    /// The key of a check whose pod found no room on any node.
+    check_without_room: Option<String>,
     /// The error of the last action.
     failure: Option<Reason>,
     /// Non-blocking rejections, by subject.
@@ -102,6 +104,16 @@ impl PassCache {
             job.check_failures = if matches!(check, Check::Broken(_)) { job.check_failures.saturating_add(1) } else { 0 };
             job.check = Some((key.to_owned(), check, now));
         });
+    }
+
+    /// Notes that no node had room for the pod of the check `key`.
+    pub(crate) fn note_no_room(&self, uid: &str, key: &str) {
+        self.update(uid, |job| job.check_without_room = Some(key.to_owned()));
+    }
+
+    /// Whether that was the last failure of the check `key`. Answers so once.
+    pub(crate) fn take_no_room(&self, uid: &str, key: &str) -> bool {
+        self.update(uid, |job| job.check_without_room.take().is_some_and(|noted| noted == key))
     }
 
     /// Whether a failed check is due for a retry.
