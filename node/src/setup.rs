@@ -160,8 +160,9 @@ impl<'a> Setup<'a> {
         host.set_planned(Planned { plan_hash: plan_hash.clone(), cores, budget_bytes, kept, checkpoint_interval });
 
         let started = host.started_from();
-        if let Some(started) = &started {
-            let has_run = checkpoints.is_some() && (started.is_committed || context.was_checkpointed());
+        let has_run =
+            checkpoints.is_some() && started.as_ref().is_some_and(|started| started.is_committed || context.was_checkpointed());
+        if started.is_some() {
             host.set_retry(Retry::new(config.secrets_directory.clone(), secrets.clone(), checkpoints.is_some(), has_run));
         }
 
@@ -183,7 +184,8 @@ impl<'a> Setup<'a> {
                 .map_err(one)?;
         }
 
-        let options = RunOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, config, cores, budget_bytes) };
+        let options =
+            RunOptions { checkpoints, pin: membership.pin, has_run, ..pod_options(&plan, file, config, cores, budget_bytes) };
         orders.transfer.set_prefetch_options(options.clone());
 
         let may_outlive_job =

@@ -13,6 +13,8 @@ use crate::{Events, Run, RunEnd, Stop, StopSignal};
 pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an abandoned job may take to end by itself.
 const ABANDON_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a worker that is leaving waits for a sink before it leaves the output to its successor.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// A run in which rows flowed for this long resets the back-off.
 const STABLE_RUN: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -31,6 +33,9 @@ pub(crate) trait Membership {
 
     fn must_abort(&self) -> bool;
 
+    /// Whether the run only waits for sinks, and other processes could publish its output instead.
+    fn can_leave_output(&self) -> bool;
+
     /// Waits for `time`, or less if it notices that `is_due` holds.
     fn pause(&self, time: Duration, is_due: &dyn Fn() -> bool);
 
@@ -46,6 +51,10 @@ impl Membership for Alone {
     }
 
     fn must_abort(&self) -> bool {
+        false
+    }
+
+    fn can_leave_output(&self) -> bool {
         false
     }
 
@@ -99,10 +108,17 @@ impl<'a> Runner<'a> {
 
     fn watch(&self, run: &mut Run, membership: &mut dyn Membership, events: &mut dyn Events) -> RunEnd {
         let mut chosen = None;
+        let mut publishing_since = None::<Instant>;
         while !run.job.is_settled() {
             run.opened = run.opened.or_else(|| run.job.is_open().then(Instant::now));
             chosen = chosen.or(events.running(run));
-            let is_aborted = chosen.is_some() || membership.must_abort();
+
+            // The whole job stands still until this worker has left.
+            let only_publishes = self.stop.requested() == Some(Stop::Drain) && membership.can_leave_output();
+            publishing_since = only_publishes.then(|| publishing_since.unwrap_or_else(Instant::now));
+            let gives_up = publishing_since.is_some_and(|since| since.elapsed() >= PUBLISH_TIMEOUT);
+
+            let is_aborted = chosen.is_some() || gives_up || membership.must_abort();
             if is_aborted {
                 run.job.abort();
             }

@@ -110,6 +110,9 @@ pub struct StatusReply {
     /// Present while the pod follows a [`PrefetchRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefetch: Option<PrefetchStatus>,
+    /// Whether the job runs while a source or sink of this pod waits for its server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_waiting_connector: bool,
 }
 
 impl StatusReply {
@@ -151,6 +154,7 @@ impl StatusReply {
             can_rescale: false,
             moving_vnodes: None,
             prefetch: None,
+            has_waiting_connector: false,
         }
     }
 }

@@ -46,7 +46,8 @@ crate::mirror! {
         silent_sources: Vec::new(), checkpoints_completed: None, last_checkpoint_ms: None, running_since_ms: None,
         notices: Vec::new(), notices_version: 0, unsent_rows: BTreeMap::new(), cluster: None, started_from: None,
         checkpoint_format: None, plan_version: None, last_checkpoint_version: None, last_checkpoint_bytes: None,
-        standing_still: None, behind_records: None, has_shared_checkpoints: false, can_rescale: false, moving_vnodes: None, prefetch: None,
+        standing_still: None, behind_records: None, has_shared_checkpoints: false, can_rescale: false, moving_vnodes: None,
+        prefetch: None, has_waiting_connector: false,
     }
 }
 

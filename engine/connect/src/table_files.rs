@@ -5,6 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 use crate::error::{Code, Diagnostic, Result};
 
 /// Enough for a line about each of a million partitions.
@@ -30,6 +33,26 @@ pub fn write(folder: &Path, name: &str, text: &str) -> Result<()> {
         tiderace_storage::replace_file(folder, name, text.as_bytes())
     };
     write().map_err(|error| failed("write", &folder.join(name), &error))
+}
+
+/// Stores a value as a checksum and JSON, unless the file has it already.
+#[doc(hidden)]
+pub fn write_checked(folder: &Path, name: &str, value: &impl Serialize) -> Result<()> {
+    let json = serde_json::to_string(value).map_err(Diagnostic::internal)?;
+    let text = format!("{} {json}", checksum(&json));
+    if read(folder, name)?.is_some_and(|stored| stored == text) { Ok(()) } else { write(folder, name, &text) }
+}
+
+/// What [`write_checked`] has stored. `None` if the file is missing or damaged.
+#[doc(hidden)]
+pub fn read_checked<T: DeserializeOwned>(folder: &Path, name: &str) -> Result<Option<T>> {
+    let text = read(folder, name)?.unwrap_or_default();
+    let intact = text.split_once(' ').filter(|(stored, json)| *stored == checksum(json));
+    Ok(intact.and_then(|(_, json)| serde_json::from_str(json).ok()))
+}
+
+fn checksum(text: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(text.as_bytes()))
 }
 
 /// The file as the job's revisions have it for this table, the most recently written first.

@@ -35,7 +35,7 @@ pub(crate) use self::status::watermark_us;
 use self::tally::{Load, Tally};
 use self::threads::Threads;
 pub(crate) use crate::clock::now_ms;
-use crate::job::connector_status::gist;
+use crate::job::connector_status::{ConnectorReport, gist, with_other_waits};
 use crate::job::slots::Slots;
 use crate::secrets::Hidden;
 use crate::volume::exceptions::Exceptions;
@@ -108,7 +108,7 @@ pub(crate) struct Moment {
     pub planned: Option<Planned>,
     pub tally: Tally,
     pub silent: Vec<SilentSource>,
-    pub connectors: Vec<crate::job::connector_status::ConnectorReport>,
+    pub connectors: Vec<ConnectorReport>,
     pub slots: Vec<(String, Slot)>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
@@ -168,6 +168,8 @@ struct Facts {
     notices: Notices,
     /// By sink; it outlasts the job.
     unsent_rows: BTreeMap<String, u64>,
+    /// By lost worker that this process runs.
+    taken_over_connectors: BTreeMap<usize, Vec<ConnectorReport>>,
     slots: Slots,
     /// Whether the checkpoints, which need the slots, may outlive the working directory.
     keeps_slots: bool,
@@ -597,7 +599,8 @@ impl Host {
         let mut facts = lock(&self.facts);
         let slots = facts.slots.taken();
         facts.notices.checkpoint_wait = job.checkpoint_waits_for();
-        facts.notices.observe(elapsed, &silent, &connectors, &slots);
+        let all = with_other_waits(connectors.clone(), facts.taken_over_connectors.values().flatten());
+        facts.notices.observe(elapsed, &silent, &all, &slots);
         facts.notices.observe_rows(elapsed, rows_in);
 
         let sinks = connectors.into_iter().filter(|(kind, ..)| *kind == NodeKind::Sink);

@@ -73,6 +73,11 @@ impl Notices {
         }
     }
 
+    /// Whether a source or sink was waiting for its server when last [observed](Self::observe).
+    pub fn has_waiting_connector(&self) -> bool {
+        self.waits.len() > usize::from(self.checkpoint_wait.is_some())
+    }
+
     /// Decides whether the job stands still. Call it after [`Self::observe`]. That is never reported late.
     pub fn observe_rows(&mut self, now: Duration, rows_in: u64) {
         if rows_in != self.rows_in.0 {

@@ -35,11 +35,12 @@ pub(crate) struct TakenOver {
     serving: Resources,
     has_finished: bool,
     tables: Option<TableWatch>,
+    waits: Waits,
 }
 
 impl TakenOver {
     pub fn new(host: Arc<Host>, ordinal: usize, serving: Resources) -> Self {
-        Self { host, ordinal, serving, has_finished: false, tables: None }
+        Self { host, ordinal, serving, has_finished: false, tables: None, waits: Waits::default() }
     }
 }
 
@@ -65,10 +66,15 @@ impl Events for TakenOver {
         if let Some(change) = self.tables.as_ref().and_then(TableWatch::change) {
             self.host.note_tables(change);
         }
+
+        let connectors = run.job.connectors();
+        self.host.warn(&self.waits.changes(&connectors));
+        lock(&self.host.facts).taken_over_connectors.insert(self.ordinal, connectors);
         self.host.end_for_views(self.ordinal, &run.job)
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
+        lock(&self.host.facts).taken_over_connectors.remove(&self.ordinal);
         self.host.wait_if_tables_changed(run, end);
         self.has_finished = matches!(end, RunEnd::Finished);
         if let Some(clients) = self.host.clients() {

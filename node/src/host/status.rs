@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, StatusReply};
 use tiderace_crds::admin::{ExceptionsReply, Notice};
 use tiderace_engine::connect::SourceRef;
@@ -100,6 +101,7 @@ impl Host {
         let mut partitions = self.partitions();
         partitions.retain(|_, splits| !splits.is_empty());
         reply.standing_still = self.standing_still();
+        reply.has_waiting_connector = self.state() == WorkerState::Running && lock(&self.facts).notices.has_waiting_connector();
         reply.can_rescale = self.follows_operator;
         reply.moving_vnodes = self.moving_vnodes();
 

@@ -20,6 +20,19 @@ pub fn gist(reason: &str) -> String {
     reason.split(" (after ").next().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "")
 }
 
+/// Adds to a worker's reports what the same sources and sinks wait for on other workers.
+pub(crate) fn with_other_waits<'a>(
+    mut own: Vec<ConnectorReport>,
+    others: impl Iterator<Item = &'a ConnectorReport>,
+) -> Vec<ConnectorReport> {
+    for other @ (kind, name, _) in others.filter(|(.., status)| status.waits_for.is_some()) {
+        if !own.iter().any(|(own_kind, own_name, status)| own_kind == kind && own_name == name && status.waits_for.is_some()) {
+            own.push(other.clone());
+        }
+    }
+    own
+}
+
 /// Reports when a source or sink begins to wait for its external system, each new reason, and when it resumes.
 #[derive(Default)]
 pub struct Waits(BTreeMap<String, BTreeSet<String>>);

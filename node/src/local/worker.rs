@@ -33,6 +33,8 @@ pub struct LocalConfig {
     pub copies: usize,
     /// Whether a run must not begin without a checkpoint.
     pub expects_checkpoint: bool,
+    /// See [`RunOptions::has_run`].
+    pub has_run: bool,
     /// That of the prepared start.
     pub definition: String,
     /// Whether a job that has finished loads its state again.
@@ -70,6 +72,7 @@ impl LocalNode {
         let find = || find_checkpoint(&checkpoints, workers * options.cores, options.max_parallelism);
         let found = if has_copies { None } else { find()? };
         options.checkpoints = Some(checkpoints);
+        options.has_run = config.has_run;
 
         let peers = (workers > 1).then(|| config.peers()).transpose()?;
         let mut membership = Membership::local(config.ordinal, workers, peers);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -44,6 +45,8 @@ struct Message {
     process: u64,
     uptime: Duration,
     state: WorkerState,
+    #[serde(default)]
+    has_waiting_connector: bool,
     roster: Roster,
 }
 
@@ -69,6 +72,8 @@ pub(super) struct Gossip {
     pub roster: Mutex<Roster>,
     /// That of this worker's job.
     pub state: Mutex<WorkerState>,
+    /// Whether a source or sink of this worker waits for its server.
+    pub has_waiting_connector: AtomicBool,
     pub view: watch::Sender<View>,
 }
 
@@ -89,6 +94,7 @@ impl Gossip {
             port: config.admin_port,
             roster: Mutex::new(stored.clone()),
             state: Mutex::new(WorkerState::Starting),
+            has_waiting_connector: AtomicBool::new(false),
             view: watch::Sender::new(View::Waiting("the other workers".to_owned())),
         });
 
@@ -114,11 +120,13 @@ impl Gossip {
 
     fn message(&self) -> Message {
         let state = *lock(&self.state);
+        let has_waiting_connector = self.has_waiting_connector.load(Ordering::Relaxed);
         Message {
             ordinal: self.own.ordinal,
             process: self.process,
             uptime: self.started.elapsed(),
             state,
+            has_waiting_connector,
             roster: lock(&self.roster).clone(),
         }
     }
@@ -148,8 +156,8 @@ impl Gossip {
             }
 
             roster.announce(own, missed.workers.clone());
-            // A new start would wait for a worker that has just been lost.
-            let is_steady = is_stored && !missed.has_newly_silent(own.workers);
+            // A new start would wait for a worker that has just been lost, or for a server that is down.
+            let is_steady = is_stored && !missed.has_newly_silent(own.workers) && !missed.had_outage(Instant::now());
             let last_agreement = roster.agreement.clone();
             let agreed = roster.agree(own, is_steady && matches!(state, WorkerState::Starting | WorkerState::Running));
 
@@ -233,6 +241,9 @@ impl Gossip {
             let is_working = |answer: &Message| answer.state == WorkerState::Running || state != WorkerState::Running;
             for (worker, _) in others().filter(|(_, member)| member.host == *host) {
                 missed.note(*worker, answer.filter(|answer| answer.ordinal == *worker).map(is_working), Instant::now());
+            }
+            if self.has_waiting_connector.load(Ordering::Relaxed) || answer.is_some_and(|answer| answer.has_waiting_connector) {
+                missed.note_outage(Instant::now());
             }
             if self.seed.as_ref() == Some(host) {
                 seed_error = reply.err();

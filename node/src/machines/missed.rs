@@ -9,11 +9,22 @@ pub(super) struct Missed {
     pub workers: BTreeSet<usize>,
     /// Since when a worker has been otherwise than `workers` says.
     changed: BTreeMap<usize, Instant>,
+    /// When a source or sink of any worker was last known to wait for its server.
+    outage: Option<Instant>,
 }
 
 impl Missed {
     pub fn new(delay: Duration, workers: BTreeSet<usize>) -> Self {
-        Self { delay, workers, changed: BTreeMap::new() }
+        Self { delay, workers, changed: BTreeMap::new(), outage: None }
+    }
+
+    pub fn note_outage(&mut self, now: Instant) {
+        self.outage = Some(now);
+    }
+
+    /// Whether a server may still be down. Workers can't tell between two runs, so an outage counts for a while.
+    pub fn had_outage(&self, now: Instant) -> bool {
+        self.outage.is_some_and(|last| now - last < self.delay)
     }
 
     /// Whether one of so many `workers` has stopped answering, and is not missed yet.

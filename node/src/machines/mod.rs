@@ -6,6 +6,7 @@ mod missed;
 mod roster;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::Router;
@@ -122,6 +123,7 @@ impl Machines {
         let mut views = self.gossip.view.subscribe();
         let error = loop {
             *lock(&self.gossip.state) = host.state();
+            self.gossip.has_waiting_connector.store(host.full_status().has_waiting_connector, Ordering::Relaxed);
             let view = views.borrow_and_update().clone();
             match view {
                 View::Agreed(Agreement { epoch, workers, .. }, hosts) if epoch == host.epoch() => {

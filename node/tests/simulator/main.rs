@@ -36,7 +36,7 @@ use tiderace_testing::rounds;
 use crate::deployment::{NO_COMPILED_CODE, Platform, connectors};
 use crate::queries::{Output, Query};
 use crate::random::Random;
-use crate::script::{DAMAGE, FIRST_DAMAGING_SEED, Fault, Script, Trouble};
+use crate::script::{DAMAGE, FIRST_DAMAGING_SEED, FIRST_OUTAGE_SEED, Fault, OUTAGE_SINKS, Script, Trouble};
 use crate::trace::{Promise, Report};
 use crate::workload::{Target, Workload};
 
@@ -105,10 +105,11 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
 
 type TestResult = Result<(), String>;
 
-const TESTS: [(&str, fn() -> TestResult); 12] = [
+const TESTS: [(&str, fn() -> TestResult); 13] = [
     ("each_query_has_its_operators", each_query_has_its_operators),
     ("jobs_keep_their_promises_under_all_faults", jobs_keep_their_promises_under_all_faults),
     ("a_flipped_bit_in_any_file_loses_no_row", a_flipped_bit_in_any_file_loses_no_row),
+    ("a_failover_ends_while_the_targets_are_down", a_failover_ends_while_the_targets_are_down),
     ("a_seed_replays_exactly_in_another_process", a_seed_replays_exactly_in_another_process),
     ("finds_a_refused_start_that_deletes_output", || {
         finds(Defect::PublishesBeforeChecking, Promise::ExactRows, |script| {
@@ -272,6 +273,10 @@ fn a_flipped_bit_in_any_file_loses_no_row() -> TestResult {
     }
 
     Ok(())
+}
+
+fn a_failover_ends_while_the_targets_are_down() -> TestResult {
+    explore((FIRST_OUTAGE_SEED..).take(rounds(3, 8 * OUTAGE_SINKS.len()))).map(drop)
 }
 
 fn a_seed_replays_exactly_in_another_process() -> TestResult {

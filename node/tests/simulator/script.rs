@@ -4,6 +4,15 @@ use crate::deployment::{HOSTS_MAX, Layout, Platform};
 use crate::random::Random;
 use crate::workload::{Target, Workload};
 
+/// The seeds from this one on have a failover while the targets are down.
+pub const FIRST_OUTAGE_SEED: u64 = 1 << 59;
+/// Their sinks, in turn.
+pub const OUTAGE_SINKS: [&[(&str, Target)]; 4] = [
+    &[("totals", Target::Ledger)],
+    &[("totals", Target::Store)],
+    &[("totals", Target::Ledger), ("copies", Target::Ledger)],
+    &[("totals", Target::Ledger), ("copies", Target::Files)],
+];
 /// The seeds from this one on flip bits, in the order of [`DAMAGE`].
 pub const FIRST_DAMAGING_SEED: u64 = 1 << 60;
 /// On which platform and on whose volume, and parts of the files' names.
@@ -75,6 +84,8 @@ pub enum Fault {
     SwappedAddresses,
     /// The volumes are only a little larger than the job has needed, and a host is lost.
     TightVolumes,
+    /// The targets are down while a worker is lost, and while it returns.
+    FailoverInOutage,
 }
 
 impl Fault {
@@ -96,7 +107,7 @@ impl Fault {
             Rescale(_) | Savepoint(_) | Backlog(_) => platform == Platform::Local,
             Edit | RefusedStart | FlippedBits(..) => false,
             Eviction | RescaleInPlace(_) | Snapshot | Absence | DroppedHost | LostNewVolume | SwappedAddresses => false,
-            TightVolumes => false,
+            TightVolumes | FailoverInOutage => false,
             _ => true,
         }
     }
@@ -149,6 +160,20 @@ impl Script {
                 workload: Workload::new(vec![("totals", Target::Store), ("copies", Target::Files)]),
                 layout: Layout { workers: Some(3), copies: 2, cores_each: 1, max_parallelism: 7 },
                 faults: vec![Fault::FlippedBits(host, parts)],
+                random,
+            };
+        }
+
+        if let Some(nth) = seed.checked_sub(FIRST_OUTAGE_SEED) {
+            let sinks = OUTAGE_SINKS[nth as usize % OUTAGE_SINKS.len()];
+            let has_bucket = sinks.iter().all(|(_, target)| *target == Target::Ledger) && random.one_in(4);
+            let copies = if has_bucket { 1 } else { 2 };
+            return Self {
+                platform: random.pick(&[Platform::Pods, Platform::Machines]),
+                has_bucket,
+                workload: Workload::new(sinks.to_vec()),
+                layout: Layout { workers: Some(3), copies, cores_each: random.pick(&[1, 1, 2]), max_parallelism: 7 },
+                faults: vec![Fault::FailoverInOutage],
                 random,
             };
         }

@@ -175,6 +175,20 @@ async fn a_restart_waits_only_until_the_vnodes_are_shared() {
 }
 
 #[tokio::test]
+async fn vnodes_are_shared_only_once_no_connector_waits_for_its_server() {
+    let mut world = with_copies(json!({})).await;
+    world.server.state().workers.has_waiting_connector = true;
+    evict(&mut world, "orders-2", false).await;
+
+    world.advance(600);
+    world.passes(20).await;
+    assert_eq!((absent(&world.server), &status(&world)["epoch"]), (Value::Null, &json!(1)));
+
+    world.server.state().workers.has_waiting_connector = false;
+    until_absent(&mut world, json!([{"ordinal": 2, "hostedBy": 0}])).await;
+}
+
+#[tokio::test]
 async fn survivors_share_the_vnodes_and_give_them_back_whenever_the_operator_dies() {
     async fn share_and_return(fault: impl FnOnce(usize) -> Fault) -> (World, usize) {
         let mut world = with_copies(json!({"mode": "Savepoint"})).await;

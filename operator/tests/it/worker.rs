@@ -145,6 +145,8 @@ pub struct Workers {
     pub refuses_rescale: Option<&'static str>,
     /// Whether pods are still fetching their new vnodes.
     pub is_prefetching: bool,
+    /// Whether a sink waits for its server.
+    pub has_waiting_connector: bool,
     /// A pod that finds no node, while others do.
     pub no_room_for: Option<&'static str>,
     /// By ordinal, the last claim that a worker had. It stands for the copy of an absent one.
@@ -654,6 +656,7 @@ impl State {
             "job": process.job, "epoch": process.epoch, "state": self.workers.state_of(process), "planHash": "sha256:1", "cores": 1, "rowsIn": rows,
             "rowsOut": 2, "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 0, "startedMs": process.started,
             "operationId": process.operation_id, "canRescale": process.can_rescale,
+            "hasWaitingConnector": self.workers.has_waiting_connector,
             "runningSinceMs": (process.workers > 2).then_some(process.started),
             "prefetch": process.prefetch.as_ref().map(|request| json!({"request": request, "bytes": 50 << 20, "isDone": !self.workers.is_prefetching})),
         });

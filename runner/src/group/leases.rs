@@ -1,6 +1,7 @@
 //! The leases that this process holds: its own and, with failover, those of lost workers, for which it is the standby.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -169,6 +170,8 @@ impl Group {
         self.failure_of_copies().map_or(Ok(()), Err)?;
         let node = self.node();
         let Some(failure) = node.failure() else { return Ok(()) };
+        self.had_checkpoint.fetch_or(self.state().has_checkpointed, Ordering::Relaxed);
+
         let renewed = node.renew().and_then(|renewed| renewed.ok_or_else(|| failure.clone()));
         let renewed = Arc::new(renewed.map_err(|error| diagnostic(&error))?);
         tracing::warn!("forming a new Raft group, which resumes from the last checkpoint: {failure}");

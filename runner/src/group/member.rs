@@ -314,8 +314,10 @@ impl Membership for LeaseHolder<'_> {
         });
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
 
-        // The workers in this process share its memory and its CPUs.
         let mut options = runner.options.clone();
+        options.has_run |= member.group.had_checkpoint.load(Ordering::Relaxed);
+
+        // The workers in this process share its memory and its CPUs.
         let workers = self.joined_with.numbers.keys().copied();
         options.pin &= workers.len() == 1;
         let budget_bytes = member.state_bytes(&options, &self.joined_with);
@@ -335,6 +337,10 @@ impl Membership for LeaseHolder<'_> {
         }
 
         Ok(run)
+    }
+
+    fn can_leave_output(&self) -> bool {
+        self.member.group.can_leave_output()
     }
 
     fn must_abort(&self) -> bool {

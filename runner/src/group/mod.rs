@@ -74,6 +74,8 @@ pub struct Group {
     warm: Arc<WarmState>,
     /// Set when state that is being loaded in advance will not be needed.
     ends_preloads: Arc<AtomicBool>,
+    /// Set if a Raft group that this one has replaced had a checkpoint.
+    had_checkpoint: AtomicBool,
     /// The checkpoint folders of the lost workers that this process runs.
     volumes: Mutex<BTreeMap<usize, PathBuf>>,
     absent: Absent,
@@ -132,6 +134,7 @@ impl Group {
             own_job: Mutex::default(),
             warm: Arc::default(),
             ends_preloads: Arc::default(),
+            had_checkpoint: AtomicBool::new(false),
             volumes: Mutex::default(),
             absent: Absent::default(),
             spill: Mutex::default(),

@@ -308,6 +308,7 @@ impl<'a> Launch<'a> {
             epoch: directory.record.epoch,
             copies: self.copies,
             expects_checkpoint: directory.record.has_checkpoint,
+            has_run: false,
             definition: self.plan.definition().to_owned(),
             reopens_finished: prepared.reopens_finished || self.listen.is_some() || !self.queries.is_empty(),
         };

@@ -116,6 +116,7 @@ impl Supervisor {
     fn spawn(&mut self, ordinal: usize) -> Result<()> {
         self.assignment.node.ordinal = ordinal;
         self.assignment.node.expects_checkpoint |= self.checkpoint > 0;
+        self.assignment.node.has_run |= self.checkpoint > 0;
 
         let (process, forwarders) = Process::start(&self.assignment, &self.sender).map_err(|error| {
             Diagnostic::new(Code::Internal, format!("cannot start worker {ordinal}: {error}"))

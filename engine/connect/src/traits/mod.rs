@@ -9,6 +9,8 @@ pub mod history;
 pub mod known_target;
 pub mod lookup;
 #[doc(hidden)]
+pub mod offline;
+#[doc(hidden)]
 pub mod row_times;
 pub mod run;
 pub mod sink;

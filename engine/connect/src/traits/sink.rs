@@ -7,6 +7,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
+use crate::connect::offline::OfflineOutbox;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, RowKind, RunCheckpoints, Sink};
 use crate::error::{Diagnostic, Result};
 use crate::ids::Epoch;
@@ -125,6 +126,13 @@ pub struct SinkCapabilities<'a> {
     pub two_phase_commit: Option<&'a dyn TwoPhaseCommit>,
     /// It knows the output of earlier runs.
     pub commit_recovery: Option<&'a dyn CommitRecovery>,
+    /// Whether a restarted job may run without it while its target is down. [`PlannedSink::begin`] and [`PlannedSink::end`] are
+    /// then called repeatedly, and [`TwoPhaseCommit::remove_uncommitted`] must spare what other workers have yet to publish.
+    #[doc(hidden)]
+    pub may_start_offline: bool,
+    /// Meanwhile it takes rows. Otherwise they wait.
+    #[doc(hidden)]
+    pub offline_outbox: Option<&'a dyn OfflineOutbox>,
     /// Whether programs can commit with [`Sink::commit`], which names no checkpoint.
     pub(crate) commits_without_version: bool,
 }

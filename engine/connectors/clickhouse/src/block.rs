@@ -66,7 +66,7 @@ impl Block {
 
     /// The statement and its data. That is a single batch, so the server can't take a part of it for the whole.
     pub(crate) fn insert(&self, settings: &Settings, table: &Table, first_version: u64) -> Result<(String, Bytes)> {
-        let bindings = table.bind(settings, self.rows.schema_ref())?;
+        let bindings = table.columns.bind(settings, self.rows.schema_ref())?;
         if let Some((_, flaw)) = self.flaws(&bindings).first() {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
                 .hint("give the column its earlier type, and resume the job"));

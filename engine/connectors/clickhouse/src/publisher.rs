@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::outbox::Outbox;
-use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, RunCheckpoints, WriteStamp};
+use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, RunCheckpoints, WriteStamp, offline};
 use tiderace_http::client::Attempt;
 use tiderace_http::delivery::{lock, open_outbox};
 use twox_hash::XxHash3_64;
@@ -24,7 +24,7 @@ const FOUND_VERSION_MAX: u64 = u64::MAX - (1 << 60);
 pub(crate) struct Publisher {
     pub(crate) client: Client,
     /// As of the start, for the writers.
-    pub(crate) bindings: Vec<Binding>,
+    pub(crate) bindings: Arc<[Binding]>,
     pub(crate) outbox: Option<Outbox>,
     job: String,
     /// Without checkpoints, each block counts as one.
@@ -59,7 +59,7 @@ impl Publisher {
 
         let this = Self {
             client,
-            bindings: table.bind(settings, &settings.schema)?,
+            bindings: table.columns.bind(settings, &settings.schema)?.into(),
             outbox: run.checkpoints.as_ref().map(open_outbox).transpose()?,
             job: run.checkpoints.as_ref().map_or_else(|| Uuid::new_v4().to_string(), |checkpoints| checkpoints.job.clone()),
             sent_blocks: Mutex::new(0),
@@ -77,6 +77,8 @@ impl Publisher {
             this.reset_commit(&table, &this.job, Position::after(sent))?;
         }
         this.checked_commit(&table, &this.job, sent)?;
+
+        offline::remember(run, &table.columns)?;
         Ok(this)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::Result;
+use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{
     ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, JobRun, PlannedSink, RunCheckpoints, SinkCapabilities, SinkRef,
@@ -15,6 +16,7 @@ use crate::client::Client;
 use crate::commits::{self, Commit};
 use crate::options::Settings;
 use crate::publisher::Publisher;
+use crate::table::Columns;
 use crate::writer::{Idle, Writer};
 
 pub(crate) fn plan(table: &TableSpec<'_>) -> Result<SinkRef> {
@@ -46,6 +48,8 @@ impl PlannedSink for ClickHouseSink {
         capabilities.checkpoint_interval = self.settings.flush_interval;
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
+        capabilities.offline_outbox = Some(self);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -87,6 +91,19 @@ impl TwoPhaseCommit for ClickHouseSink {
 
     fn remove_uncommitted(&self) -> Result<()> {
         self.publisher.get().and_then(|publisher| publisher.outbox.as_ref().map(Outbox::clear)).unwrap_or(Ok(()))
+    }
+}
+
+impl OfflineOutbox for ClickHouseSink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        let Some((checkpoints, columns)) = run.checkpoints.as_ref().zip(offline::recall::<Columns>(run)?) else {
+            return Ok(None);
+        };
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let settings = self.settings.clone();
+        let bindings = Arc::<[_]>::from(columns.bind(&settings, &settings.schema)?);
+
+        Ok(Some(Box::new(move |_, _, _| Ok(Box::new(Writer::of_outbox(settings.clone(), bindings.clone(), &outbox))))))
     }
 }
 

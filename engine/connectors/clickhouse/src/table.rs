@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use arrow::array::Array;
 use arrow::datatypes::{DataType, FieldRef, Schema};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::format::columns::sql_type;
 use tiderace_http::client::Attempt;
@@ -25,7 +25,7 @@ struct Description {
     needs_deduplicate_insert: u8,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Column {
     pub(crate) name: String,
     r#type: String,
@@ -55,7 +55,14 @@ pub(crate) struct Table {
     /// The server has the setting `deduplicate_insert`, which supersedes `insert_deduplicate`, and the profile doesn't fix it to a
     /// value that works. Older servers refuse its name.
     pub(crate) needs_deduplicate_insert: bool,
-    columns: Vec<Column>,
+    pub(crate) columns: Columns,
+}
+
+/// What a table can store.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Columns {
+    all: Vec<Column>,
+    /// The server's time zone.
     zone: String,
 }
 
@@ -132,8 +139,7 @@ impl Table {
             is_empty: found.total_rows == Some(0) && !may_expire,
             mode,
             needs_deduplicate_insert: found.needs_deduplicate_insert != 0,
-            columns,
-            zone: found.zone,
+            columns: Columns { all: columns, zone: found.zone },
         })
     }
 
@@ -144,12 +150,14 @@ impl Table {
             Mode::Upsert { .. } => None,
         }
     }
+}
 
+impl Columns {
     /// Fails unless the table has these columns, with types that fit.
     pub(crate) fn bind(&self, settings: &Settings, schema: &Schema) -> Result<Vec<Binding>> {
         let bind = |field: &FieldRef| {
             let name = field.name();
-            let Some(Column { r#type, default_kind, .. }) = self.columns.iter().find(|column| column.name == *name) else {
+            let Some(Column { r#type, default_kind, .. }) = self.all.iter().find(|column| column.name == *name) else {
                 return Err(unfit(settings, &format!("has no column '{name}'"), "add it, or correct the name; case matters"));
             };
             if ["MATERIALIZED", "ALIAS"].contains(&default_kind.as_str()) {

@@ -8,36 +8,43 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter_record_batch};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
-use tiderace_connect::connect::outbox::OutboxWriter;
+use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{Changes, Rejected, RowKind, SinkWriter};
 use tiderace_connect::format::cells::row_json;
 
 use crate::block::{BYTES_MAX, Block, Joiner};
 use crate::options::Settings;
 use crate::publisher::Publisher;
+use crate::table::Binding;
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Writer {
     settings: Arc<Settings>,
-    publisher: Arc<Publisher>,
+    bindings: Arc<[Binding]>,
     outlet: Outlet,
     rejected: Vec<Rejected>,
 }
 
 enum Outlet {
     Outbox(OutboxWriter),
-    Direct { joiner: Joiner, flushed: Instant },
+    Direct { publisher: Arc<Publisher>, joiner: Joiner, flushed: Instant },
 }
 
 impl Writer {
     pub(crate) fn new(publisher: Arc<Publisher>) -> Self {
         let settings = publisher.client.settings.clone();
-        let outlet = match &publisher.outbox {
-            Some(outbox) => Outlet::Outbox(outbox.writer()),
-            None => Outlet::Direct { joiner: Joiner::new(&settings), flushed: Instant::now() },
-        };
-        Self { settings, publisher, outlet, rejected: Vec::new() }
+        let bindings = publisher.bindings.clone();
+        if let Some(outbox) = &publisher.outbox {
+            return Self::of_outbox(settings, bindings, outbox);
+        }
+
+        let outlet = Outlet::Direct { publisher, joiner: Joiner::new(&settings), flushed: Instant::now() };
+        Self { settings, bindings, outlet, rejected: Vec::new() }
+    }
+
+    pub(crate) fn of_outbox(settings: Arc<Settings>, bindings: Arc<[Binding]>, outbox: &Outbox) -> Self {
+        Self { settings, bindings, outlet: Outlet::Outbox(outbox.writer()), rejected: Vec::new() }
     }
 
     fn rejection(&self, block: &Block, row: usize, code: Code, message: &str) -> Rejected {
@@ -47,7 +54,7 @@ impl Writer {
     }
 
     fn without_flaws(&mut self, block: Block) -> Result<Block> {
-        let flaws = block.flaws(&self.publisher.bindings);
+        let flaws = block.flaws(&self.bindings);
         if flaws.is_empty() {
             return Ok(block);
         }
@@ -73,8 +80,8 @@ impl Writer {
                 self.settings.progress.note_taken(rows);
                 match &mut self.outlet {
                     Outlet::Outbox(outbox) => outbox.append(&[&record])?,
-                    Outlet::Direct { joiner, .. } => {
-                        joiner.push(&record)?.map_or(Ok(()), |full| self.publisher.publish_block(&full))?
+                    Outlet::Direct { publisher, joiner, .. } => {
+                        joiner.push(&record)?.map_or(Ok(()), |full| publisher.publish_block(&full))?
                     }
                 }
             } else if rows > 1 {
@@ -124,8 +131,8 @@ impl SinkWriter for Writer {
     }
 
     fn finish(&mut self) -> Result<()> {
-        if let Outlet::Direct { joiner, flushed } = &mut self.outlet {
-            joiner.take()?.map_or(Ok(()), |block| self.publisher.publish_block(&block))?;
+        if let Outlet::Direct { publisher, joiner, flushed } = &mut self.outlet {
+            joiner.take()?.map_or(Ok(()), |block| publisher.publish_block(&block))?;
             *flushed = Instant::now();
         }
         Ok(())

@@ -66,7 +66,7 @@ pub fn charsets(connection: &mut Connection) -> Attempt<HashMap<usize, String>> 
     Ok(rows.into_iter().filter_map(|[id, name]| Some((id.parse().ok()?, name))).collect())
 }
 
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub struct Column {
     pub name: String,
     pub kind: String,

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord, State, WithheldRows};
 
@@ -15,6 +16,7 @@ use super::directory::{UNDO_FOLDER, table_folder};
 use super::manifest::CoreNote;
 use super::mirror::{Mirror, Replication};
 use super::moves::Moves;
+use super::offline::{self, Leftovers, Offline, OfflineTable, SinkRun};
 use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::remote::Remote;
@@ -30,6 +32,9 @@ use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
 use crate::options::RunOptions;
 use crate::wake::{IDLE_TIMEOUT, Wake};
+
+/// The pause between two tries of an offline sink's target.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Collects this worker's part of each checkpoint, and stores and publishes it.
 #[derive(Debug)]
@@ -58,6 +63,12 @@ pub(crate) struct Coordinator {
     followers: Vec<(String, SourceRef)>,
     /// The result of [`crate::connect::TwoPhaseCommit::begin_checkpoints`] for each of `sinks`.
     committed: OnceLock<Vec<bool>>,
+    /// Whether the run may do without sinks whose target is down.
+    may_go_offline: bool,
+    /// Set when the sinks have begun.
+    offline: OnceLock<Offline>,
+    /// The publisher has the output of the run's last checkpoint.
+    has_queued_last: AtomicBool,
     /// The newest version that all workers have stored.
     complete: AtomicU64,
     /// The earliest epoch for the checkpoint after it.
@@ -108,6 +119,11 @@ impl SinkShare {
     /// Whether its rows become visible with checkpoints.
     pub(crate) fn is_committed(&self) -> bool {
         self.coordinator.committed.get().is_some_and(|committed| committed[self.sink])
+    }
+
+    /// Set if the run does without the sink's target.
+    pub(crate) fn offline(&self) -> Option<&OfflineTable> {
+        self.coordinator.offline_table(&self.coordinator.sinks[self.sink].1)
     }
 
     /// The undo log of its writer.
@@ -180,19 +196,27 @@ impl Coordinator {
         // By the agreed state, as all workers must cut at the same epoch.
         let awaits_failover = placement.workers > 1 && !state.has_checkpointed && state.leases.iter().any(Option::is_some);
 
+        // A change of the job needs the targets for what its predecessor has left.
+        let inherited = undo.inherited()?;
+        let has_run = state.has_checkpointed || options.has_run && state.revisions.is_empty();
+        let is_unchanged = directory.found.is_some() && directory.start().is_none() && inherited.is_empty();
+
         Ok(Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
             cuts_at_once: awaits_failover || !followers.is_empty() || directory.start().is_some_and(|start| start.is_imported),
             updated: tables.0.iter().map(|(_, sink)| has_updates(graph, sink)).collect(),
             publisher: Publisher::new(tables, control.clone()),
-            inherited: undo.inherited()?,
+            inherited,
             undo,
             remote,
             mirror,
             control,
             sinks,
             committed: OnceLock::new(),
+            may_go_offline: placement.workers > 1 && has_run && is_unchanged && !state.had_finished(),
+            offline: OnceLock::new(),
+            has_queued_last: AtomicBool::new(false),
             complete: AtomicU64::new(version),
             next_cut: AtomicU64::new(0),
             held: (AtomicU64::new(0), AtomicI64::new(i64::MAX)),
@@ -219,29 +243,93 @@ impl Coordinator {
             revisions.store(&state.revisions)?;
         }
 
-        for ((name, sink), is_updated) in self.publisher.tables.0.iter().zip(&self.updated) {
-            let mut run = self
-                .with_mirror(run)
-                .with_checkpoints(self.of_table(name))
-                .with_write_history(self.undo.stamps.history(), *is_updated)
-                .with_resync(self.is_resync(name));
-            if is_new_target(&self.directory, name, sink) {
-                run = run.with_new_target();
-            }
-            sink.planned().begin(&run).map_err(|failure| at_node(failure, "sink", name))?;
+        let tables = self.sink_runs(run);
+        let begun = offline::begin(&tables, self.may_go_offline)?;
+        if begun.needs_persisting {
+            self.on_mirror(|mirror| mirror.persist())?;
         }
 
-        let begin = |(name, sink): &(String, SinkRef)| {
-            let Some(sink) = sink.capabilities().two_phase_commit else { return Ok(false) };
-            sink.begin_checkpoints(&self.directory.job, self.directory.run).map_err(|failure| at_node(failure, "sink", name))
+        let is_committed = |(_, sink): &(String, SinkRef)| {
+            let mut results = tables.iter().zip(&begun.tables);
+            let (table, result) = results.find(|(table, _)| Arc::ptr_eq(&table.sink, sink))?;
+            Some(result.as_ref().map_or_else(|_| self.was_committed(&table.name), |is_committed| *is_committed))
         };
-        let committed: Vec<bool> = self.sinks.iter().map(begin).collect::<Result<_>>()?;
+        let committed = Vec::from_iter(self.sinks.iter().map(|node| is_committed(node) == Some(true)));
         self.undo.check(&self.inherited, &committed)?;
         if let Some((remote, sink)) = self.remote.as_ref().zip(self.undo.first_user(&committed)) {
             return Err(remote.no_undo_log(sink));
         }
 
+        let offline = Offline::new(&tables, &begun, &self.leftovers(), &self.control)?;
+        self.offline.get_or_init(|| offline);
         self.committed.get_or_init(|| committed);
+        Ok(())
+    }
+
+    /// The run as each sink table sees it.
+    fn sink_runs(&self, run: &JobRun) -> Vec<SinkRun> {
+        let sink_run = |((name, sink), is_updated): (&(String, SinkRef), &bool)| {
+            let checkpoints = self.of_table(name);
+            let mut run = self
+                .with_mirror(run)
+                .with_checkpoints(checkpoints.clone())
+                .with_write_history(self.undo.stamps.history(), *is_updated)
+                .with_resync(self.is_resync(name));
+            if is_new_target(&self.directory, name, sink) {
+                run = run.with_new_target();
+            }
+            SinkRun { name: name.clone(), sink: sink.clone(), run, checkpoints, number: self.directory.run }
+        };
+        self.publisher.tables.0.iter().zip(&self.updated).map(sink_run).collect()
+    }
+
+    /// Whether a sink published with checkpoints in the run that took the last one.
+    fn was_committed(&self, node: &str) -> bool {
+        let parts = self.directory.found.iter().map(|found| &found.parts[self.directory.placement.worker]);
+        let mut records = parts.flat_map(|part| part.sinks.iter().flatten());
+        records.any(|record| record.table == table_of(node) && record.is_transactional)
+    }
+
+    fn leftovers(&self) -> Leftovers {
+        let found = self.directory.found.as_ref();
+        let part = found.filter(|_| !self.directory.is_published).map(|found| &found.parts[self.directory.placement.worker]);
+        let leftover = |version, pieces| self.publisher.tables.batch(version, 0, pieces).into_leftover();
+
+        Leftovers {
+            sending: part.and_then(|part| part.sending.as_ref()).map(|sending| leftover(sending.version, &sending.pieces)),
+            own: leftover(found.map_or(0, |found| found.version), part.map_or(&[], |part| &part.pieces)),
+            is_consistent: self.is_consistent(),
+        }
+    }
+
+    /// Whether the run does without some of its sinks.
+    pub(crate) fn has_offline_sinks(&self) -> bool {
+        self.offline.get().is_some_and(|offline| !offline.is_empty())
+    }
+
+    /// Set if the run does without this sink's target.
+    pub(crate) fn offline_table(&self, sink: &SinkRef) -> Option<&OfflineTable> {
+        self.offline.get()?.of_sink(sink)
+    }
+
+    /// The body of the thread that waits for the targets of offline sinks; returns after [`Self::close`].
+    pub(crate) fn run_probes(&self) -> Result<()> {
+        let Some(offline) = self.offline.get() else { return Ok(()) };
+        while !self.publisher.closes_within(PROBE_INTERVAL) {
+            if !offline.probe(&self.control)? {
+                continue;
+            }
+            if !self.control.is_stopped() || !offline.takes_rows() {
+                return Err(offline.interruption());
+            }
+
+            if self.has_queued_last.load(Ordering::Acquire) {
+                offline.begin_late(&self.control)?;
+                self.on_mirror(|mirror| mirror.persist())?;
+                self.publisher.release(offline);
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -256,6 +344,11 @@ impl Coordinator {
         let replaced = tables.0.iter().filter(|(name, _)| self.directory.placement.worker == 0 && self.begins_resync(name));
         for (name, _) in replaced {
             self.publisher.replace_rows(name);
+        }
+
+        if self.has_offline_sinks() {
+            // An earlier run has published for the other revisions.
+            return Ok(());
         }
 
         let await_own = || self.publisher.wait_until_empty();
@@ -274,7 +367,7 @@ impl Coordinator {
             pieces.retain(|(node, _)| !self.begins_resync(node));
         }
 
-        let mut earlier = part.sending.as_ref().map(|sending| tables.batch(sending.version, found.time_us, &sending.pieces));
+        let mut earlier = part.sending.as_ref().map(|sending| self.batch(sending.version, found.time_us, &sending.pieces));
         if let Some(earlier) = &mut earlier {
             // Its checkpoint may have held output back.
             earlier.is_whole = false;
@@ -312,11 +405,11 @@ impl Coordinator {
     /// Deletes output that no checkpoint names, and resets keys that writers of another plan or shape have changed. Call it after
     /// all workers have published, as sinks may share a folder.
     pub(crate) fn remove_uncommitted(&self) -> Result<()> {
-        for (name, sink) in &self.sinks {
+        for (name, sink) in self.sinks.iter().filter(|(_, sink)| self.offline_table(sink).is_none()) {
             let Some(sink) = sink.capabilities().two_phase_commit else { continue };
             sink.remove_uncommitted().map_err(|failure| at_node(failure, "sink", name))?;
         }
-        if let Some(revisions) = self.revisions() {
+        if let Some(revisions) = self.revisions().filter(|_| !self.has_offline_sinks()) {
             revisions.remove_unfinished(&self.sinks);
         }
         self.undo.apply(self.inherited.clone())
@@ -484,6 +577,7 @@ impl Coordinator {
     pub(crate) fn publish(&self, state: &State) -> Result<()> {
         let Some(checkpoint) = &state.checkpoint else { return Ok(()) };
         self.publisher.push(self.batch_of(checkpoint, &checkpoint.parts[self.directory.placement.worker])?);
+        self.has_queued_last.store(state.is_ending(), Ordering::Release);
         if state.is_ending() { self.publisher.wait_until_empty() } else { self.publisher.wait_for_room(self.directory.path()) }
     }
 
@@ -498,9 +592,14 @@ impl Coordinator {
         self.postponement.close();
     }
 
+    fn batch(&self, version: u64, time_us: i64, pieces: &[(String, Vec<String>)]) -> Batch {
+        let batch = self.publisher.tables.batch(version, time_us, pieces);
+        self.offline.get().into_iter().fold(batch, Batch::without)
+    }
+
     /// This worker's output of the stored checkpoint, without what sinks hold back.
     fn batch_of(&self, stored: &Checkpoint, part: &Part) -> Result<Batch> {
-        let mut batch = self.publisher.tables.batch(stored.version, stored.time_us, &part.pieces);
+        let mut batch = self.batch(stored.version, stored.time_us, &part.pieces);
         if !self.is_consistent() {
             self.publisher.hold_back(&mut batch)?;
         }

@@ -46,6 +46,7 @@ mod manifest;
 mod mirror;
 mod moves;
 mod node_state;
+mod offline;
 mod postpone;
 mod prefetched;
 mod preloaded;

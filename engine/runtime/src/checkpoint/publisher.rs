@@ -8,7 +8,8 @@
 //! recognizes it only by these. Output that has not been sent is merged instead, so a target catches up with a single commit.
 //!
 //! A start puts the batches of its checkpoint back into the queue, for the sinks that can
-//! [commit them later](crate::connect::TwoPhaseCommit::defers_commit).
+//! [commit them later](crate::connect::TwoPhaseCommit::defers_commit). A batch with output of an [offline](super::offline) table
+//! stays in the queue.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use tiderace_protocol::Part;
 
+use super::offline::{Leftover, Offline};
 use super::revisions::table_of;
 use crate::connect::{PARTIAL_COMMITS, SinkCapabilities, SinkRef, WriteHistory};
 use crate::control::{Control, at_node};
@@ -39,21 +41,51 @@ type NamedPieces = Vec<(String, Vec<String>)>;
 pub(super) struct Tables(pub Vec<(String, SinkRef)>);
 
 /// The output that is published under one version.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Batch {
     pub version: u64,
     /// The time of the newest checkpoint that names it, when it was queued; µs since 1970.
     pub time_us: i64,
     /// Whether all of its checkpoint's output is published once it is committed.
     pub is_whole: bool,
-    /// By table; `None` if the table holds its pieces back, or has committed them at the start.
+    /// By table; `None` if the table holds its pieces back, has committed them at the start, or is offline.
     tables: Vec<Option<Vec<String>>>,
+    /// What offline tables lack, by their index.
+    offline: Vec<(usize, Vec<String>)>,
 }
 
 impl Batch {
     /// Whether no table has yet to commit it.
     pub fn is_committed(&self) -> bool {
-        self.tables.iter().all(Option::is_none)
+        self.tables.iter().all(Option::is_none) && self.offline.is_empty()
+    }
+
+    /// Keeps the pieces of offline tables from being committed.
+    pub fn without(mut self, offline: &Offline) -> Self {
+        for (at, slot) in self.tables.iter_mut().enumerate() {
+            let Some(table) = offline.table(at) else { continue };
+            let lacking = slot.take().filter(|pieces| table.lacks(self.version, pieces));
+            self.offline.extend(lacking.map(|pieces| (at, pieces)));
+        }
+        self
+    }
+
+    /// Undoes [`Self::without`]. Tables that commit together must all get a version, so those without pieces do too.
+    fn release(&mut self, offline: &Offline) {
+        if self.offline.is_empty() {
+            return;
+        }
+
+        for (_, slot) in self.tables.iter_mut().enumerate().filter(|(at, _)| offline.table(*at).is_some()) {
+            *slot = Some(Vec::new());
+        }
+        for (at, pieces) in self.offline.drain(..) {
+            self.tables[at] = Some(pieces);
+        }
+    }
+
+    pub fn into_leftover(self) -> Leftover {
+        Leftover { version: self.version, pieces: self.tables.into_iter().map(Option::unwrap_or_default).collect() }
     }
 }
 
@@ -89,7 +121,7 @@ impl Tables {
         for (at, pieces) in pieces.iter().filter_map(|(node, pieces)| Some((self.index(node)?, pieces))) {
             tables[at].extend_from_slice(pieces);
         }
-        Batch { version, time_us, is_whole: true, tables: tables.into_iter().map(Some).collect() }
+        Batch { version, time_us, is_whole: true, tables: tables.into_iter().map(Some).collect(), offline: Vec::new() }
     }
 
     /// Commits a batch. `on_table` is told the index of each table before its commit.
@@ -123,8 +155,9 @@ impl Tables {
     }
 
     fn pieces<'a>(&'a self, batch: &'a Batch) -> impl Iterator<Item = (&'a String, &'a SinkRef, &'a Vec<String>)> {
-        let all = self.0.iter().zip(&batch.tables);
-        all.filter_map(|((name, sink), pieces)| Some((name, sink, pieces.as_ref().filter(|pieces| !pieces.is_empty())?)))
+        let online = batch.tables.iter().enumerate().filter_map(|(at, pieces)| Some((at, pieces.as_ref()?)));
+        let all = online.chain(batch.offline.iter().map(|(at, pieces)| (*at, pieces)));
+        all.filter(|(_, pieces)| !pieces.is_empty()).map(|(at, pieces)| (&self.0[at].0, &self.0[at].1, pieces))
     }
 
     fn named(&self, batch: &Batch) -> NamedPieces {
@@ -153,6 +186,13 @@ struct Queue {
     is_closed: bool,
 }
 
+impl Queue {
+    /// The batch that can be committed now.
+    fn next(&self) -> Option<&Arc<Batch>> {
+        self.sending.as_ref().filter(|batch| batch.offline.is_empty())
+    }
+}
+
 impl Publisher {
     pub fn new(tables: Tables, control: Arc<Control>) -> Self {
         Self { tables, control, queue: Mutex::default(), changed: Condvar::new(), current: AtomicUsize::new(0) }
@@ -160,6 +200,12 @@ impl Publisher {
 
     /// Takes out of a batch what its tables hold back while a source is inconsistent.
     pub fn hold_back(&self, batch: &mut Batch) -> Result<()> {
+        // An offline table can't be asked, and loses nothing by waiting.
+        for (at, pieces) in std::mem::take(&mut batch.offline) {
+            batch.is_whole = false;
+            self.queue().held.push((self.tables.0[at].0.clone(), pieces));
+        }
+
         for ((name, sink), slot) in self.tables.0.iter().zip(&mut batch.tables) {
             let Some(sink) = sink.capabilities().two_phase_commit else { continue };
             if sink.holds_back(slot.as_deref().unwrap_or_default()).map_err(|failure| at_node(failure, "sink", name))? {
@@ -204,7 +250,7 @@ impl Publisher {
     pub fn run(&self, history: &WriteHistory, published: impl Fn(&Batch) -> Result<()>) -> Result<()> {
         loop {
             // The driver closes the queue after an abort.
-            let next = self.wait_until(IDLE_TIMEOUT, |queue| queue.is_closed || queue.sending.is_some())?.sending.clone();
+            let next = self.wait_until(IDLE_TIMEOUT, |queue| queue.is_closed || queue.next().is_some())?.next().cloned();
             let Some(batch) = next else { return Ok(()) };
             history.begin_publishing(batch.time_us);
             self.tables.commit(&batch, |table| self.current.store(table, Ordering::Relaxed))?;
@@ -218,6 +264,21 @@ impl Publisher {
     pub fn close(&self) {
         self.queue().is_closed = true;
         self.changed.notify_all();
+    }
+
+    /// Lets the queued output of the offline tables be committed.
+    pub fn release(&self, offline: &Offline) {
+        let queue = &mut *self.queue();
+        for batch in queue.sending.iter_mut().chain(&mut queue.waiting) {
+            Arc::make_mut(batch).release(offline);
+        }
+        self.changed.notify_all();
+    }
+
+    /// Waits for `time`, or less if the queue is closed; returns whether it is.
+    pub fn closes_within(&self, time: Duration) -> bool {
+        let waited = self.changed.wait_timeout_while(self.queue(), time, |queue| !queue.is_closed);
+        waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
     }
 
     pub fn wait_until_empty(&self) -> Result<()> {
@@ -242,7 +303,8 @@ impl Publisher {
         if bytes <= QUEUE_BYTES_MAX.min(free_bytes(volume)) && count <= QUEUE_PIECES_MAX {
             return Ok(());
         }
-        let Some((sink, _)) = self.tables.0.get(self.current.load(Ordering::Relaxed)) else { return Ok(()) };
+        let current = sending.offline.first().map_or_else(|| self.current.load(Ordering::Relaxed), |(at, _)| *at);
+        let Some((sink, _)) = self.tables.0.get(current) else { return Ok(()) };
 
         let what = format!(
             "the commit of checkpoint {}; the job is paused, as its publish queue is full ({bytes} bytes in {count} files)",

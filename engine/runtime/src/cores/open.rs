@@ -23,7 +23,7 @@ use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::exchange::{Exchange, Links};
 use crate::feed::Lane;
-use crate::graph::{Graph, NodeSpec, Role};
+use crate::graph::{Graph, NodeSpec, Role, SinkSpec};
 use crate::ids::CoreId;
 use crate::operators::{Operator, Output, RowAccounts, Watermark};
 use crate::options::RunOptions;
@@ -55,6 +55,15 @@ pub(crate) struct CorePlan {
     pub control: Arc<Control>,
     /// The job's checkpoints.
     pub checkpoints: Option<Arc<Coordinator>>,
+}
+
+impl CorePlan {
+    fn needs_one_writer(&self, spec: &SinkSpec) -> bool {
+        match self.checkpoints.as_ref().and_then(|coordinator| coordinator.offline_table(&spec.sink)) {
+            Some(table) => table.needs_one_writer(),
+            None => spec.sink.planned().needs_one_writer(),
+        }
+    }
 }
 
 /// A core's state, loaded and checked against the plan. Nothing is open yet.
@@ -154,7 +163,8 @@ impl Core {
         share_epoch_buffer(&mut nodes, &state);
         mark_waiting_for_time(&mut nodes, graph);
         let routes_by_prefix = owners.is_by_prefix();
-        let (mut exchange, mut inboxes) = Exchange::new(graph, links, owners, options.exchange_rows)?;
+        let (mut exchange, mut inboxes) =
+            Exchange::new(graph, links, owners, options.exchange_rows, |sink| plan.needs_one_writer(sink))?;
 
         // A profile counts the rows and keys of the query itself.
         for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.options.profile.is_none()) {

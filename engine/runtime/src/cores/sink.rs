@@ -77,13 +77,17 @@ impl SinkStage {
         };
 
         let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
-        let needs_undo = needs_undo_log(spec) && !is_committed;
+        let offline = share.as_ref().and_then(SinkShare::offline);
+        let needs_undo = needs_undo_log(spec) && !is_committed && offline.is_none();
         let undo_log = netting.as_mut().zip(share.as_ref()).filter(|_| needs_undo).map(|(netting, share)| {
             netting.keep_overwritten();
             share.undo_log()
         });
         let keeps_rows = is_committed || undo_log.is_some();
-        let writer = spec.sink.planned().open(init, schema.clone(), spec.mode)?;
+        let writer = match offline {
+            Some(table) => table.open(init, schema.clone(), spec.mode, control)?,
+            None => spec.sink.planned().open(init, schema.clone(), spec.mode)?,
+        };
         let writer = match spec.sink.capabilities().ring {
             Ring::Core => Writer::Core(writer),
             Ring::Io => Writer::Io(IoWriter::spawn(node, spec, writer, init, control, share.clone(), undo_log)?),

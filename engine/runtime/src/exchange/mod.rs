@@ -36,7 +36,7 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::cluster::{Arrivals, Peers};
 use crate::control::Control;
 use crate::error::{Code, Diagnostic, Result};
-use crate::graph::{Graph, Role, Route};
+use crate::graph::{Graph, Role, Route, SinkSpec};
 use crate::ids::CoreId;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{Combiner, PORT_MAIN, Port};
@@ -208,8 +208,14 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// The edges of `graph`, and an empty inbox for each node.
-    pub fn new(graph: &Graph, links: Links, map: VnodeMap, piece_rows: usize) -> Result<(Self, Vec<Inbox>)> {
+    /// The edges of `graph`, and an empty inbox for each node. A sink that `needs_one_writer` gets all rows on core 0.
+    pub fn new(
+        graph: &Graph,
+        links: Links,
+        map: VnodeMap,
+        piece_rows: usize,
+        needs_one_writer: impl Fn(&SinkSpec) -> bool,
+    ) -> Result<(Self, Vec<Inbox>)> {
         let cores = links.cores();
         let mut edges = Vec::new();
         let mut outputs = vec![Vec::new(); graph.nodes.len()];
@@ -230,9 +236,7 @@ impl Exchange {
                     Route::Local => EdgeRoute::Local,
                     Route::Single => EdgeRoute::Single,
                     // Both routes have a lane from each core.
-                    Route::Hash(_) if matches!(&node.role, Role::Sink(spec) if spec.sink.planned().needs_one_writer()) => {
-                        EdgeRoute::Single
-                    }
+                    Route::Hash(_) if matches!(&node.role, Role::Sink(spec) if needs_one_writer(spec)) => EdgeRoute::Single,
                     Route::Hash(columns) => {
                         let schema = (input.port == PORT_MAIN).then_some(&graph.nodes[from].schema);
                         let codec = schema.map(|schema| KeyCodec::new(schema, columns)).transpose()?;

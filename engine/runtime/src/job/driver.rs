@@ -81,7 +81,7 @@ pub(crate) struct Driver {
     schedule: Option<TickSchedule>,
     /// The pieces that the join has left out, until the run asks for them or begins.
     withheld: Vec<Pieces>,
-    /// The job counts as open once its first checkpoint is stored.
+    /// The job counts as open once its group's first checkpoint is stored.
     awaits_first_checkpoint: bool,
     /// For a caller that waits until sources and sinks have begun; dropped then.
     begun: Option<Sender<()>>,
@@ -140,7 +140,8 @@ impl Driver {
         };
 
         let spawned = thread::Builder::new().name(format!("{}-{name}", self.setup.options.name)).spawn(run);
-        let failed = |error| Diagnostic::new(Code::Internal, format!("cannot start a thread to {name} checkpoints: {error}"));
+        let failed =
+            |error| Diagnostic::new(Code::Internal, format!("cannot start the thread `{name}` for checkpoints: {error}"));
         self.threads.push(spawned.map_err(failed)?);
         Ok(())
     }
@@ -350,7 +351,7 @@ impl Driver {
             postponing.postponement.run(&participant, control, postponing.every, tick_ms);
             Ok(())
         })?;
-        self.awaits_first_checkpoint = coordinator.cuts_at_once;
+        self.awaits_first_checkpoint = coordinator.cuts_at_once && !state.has_checkpointed;
 
         if state.had_finished() {
             self.open_gate(|gate| _ = gate.plan.set(None));
@@ -358,7 +359,11 @@ impl Driver {
             self.load(state)?;
         }
 
-        coordinator.begin(state, &run)
+        coordinator.begin(state, &run)?;
+        if coordinator.has_offline_sinks() {
+            self.spawn("probe", move |_| coordinator.run_probes())?;
+        }
+        Ok(())
     }
 
     /// Cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.

@@ -56,6 +56,8 @@ pub struct RunOptions {
     pub tuning: Tuning,
     /// Gets the time of each node and its most frequent keys, which makes the job slower.
     pub profile: Option<Arc<Profile>>,
+    /// The job has run as it is, so a server that can't be reached is down, and its address is not wrong.
+    pub has_run: bool,
 }
 
 impl RunOptions {
@@ -104,6 +106,7 @@ impl Default for RunOptions {
             env: None,
             tuning: Tuning::default(),
             profile: None,
+            has_run: false,
         }
     }
 }

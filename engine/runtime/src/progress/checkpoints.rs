@@ -103,6 +103,8 @@ struct Measured {
     state_bytes: BTreeMap<CoreId, u64>,
     /// While the publish queue is full: the sink that holds it up, and what the job waits for.
     full_queue: Option<(String, String)>,
+    /// By sink that the run does without, what it waits for.
+    offline: BTreeMap<String, String>,
 }
 
 impl CheckpointMeter {
@@ -163,8 +165,20 @@ impl CheckpointMeter {
         self.lock().full_queue = full_queue;
     }
 
-    /// Adds to a sink's own status that the job is paused for it.
+    pub(crate) fn set_offline(&self, sink: &str, awaited: Option<String>) {
+        match awaited {
+            Some(awaited) => self.lock().offline.insert(sink.to_owned(), awaited),
+            None => self.lock().offline.remove(sink),
+        };
+    }
+
+    /// Adds to a sink's own status that it is offline, or that the job is paused for it.
     pub(crate) fn status_of(&self, sink: &str, mut status: ConnectorStatus) -> ConnectorStatus {
+        if let Some(awaited) = self.lock().offline.get(sink) {
+            status.waits_for = Some(awaited.clone());
+            // The sink has not counted what earlier runs have left.
+            status.behind = None;
+        }
         if let Some((_, what)) = self.lock().full_queue.as_ref().filter(|(name, _)| name == sink) {
             status.waits_for = Some(status.waits_for.map_or_else(|| what.clone(), |own| format!("{own}, and so for {what}")));
         }

@@ -170,6 +170,7 @@ impl Launch {
             epoch: epoch.number,
             copies: self.deployment.layout.copies,
             expects_checkpoint: record.has_checkpoint,
+            has_run: false,
             definition: self.target.definition.clone(),
             reopens_finished: self.reopens_finished,
         }

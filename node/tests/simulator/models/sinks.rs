@@ -8,6 +8,8 @@ use arrow::array::AsArray;
 use arrow::datatypes::{Int64Type, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
+use tiderace_connect::connect::offline::{OfflineOutbox, OpenWriter};
+use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{
     ChangelogMode, Changes, CommitRecovery, ConnectorSpec, CoreInit, JobRun, PlannedSink, RowKind, RunCheckpoints,
     SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
@@ -37,8 +39,14 @@ pub type Row = Vec<Option<i64>>;
 /// Rows with their weights, none of which is zero.
 pub type Rows = BTreeMap<Row, i64>;
 
-static SERVER: Mutex<Server> =
-    Mutex::new(Server { tables: BTreeMap::new(), pieces: 0, padding_bytes: 0, down_until_us: 0, loses_next_reply: false });
+static SERVER: Mutex<Server> = Mutex::new(Server {
+    tables: BTreeMap::new(),
+    pieces: 0,
+    padding_bytes: 0,
+    down_until_us: 0,
+    loses_next_reply: false,
+    has_outboxes: false,
+});
 
 /// The server of all targets.
 pub struct Server {
@@ -50,6 +58,9 @@ pub struct Server {
     pub down_until_us: u64,
     /// The next commit or write takes effect, but its caller gets an error.
     pub loses_next_reply: bool,
+    /// Sinks need the server to begin, and may start offline. A ledger knows its commits by their version, and notes them in an
+    /// outbox.
+    pub has_outboxes: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,7 +68,8 @@ pub struct Table {
     pub rows: Rows,
     /// By name, each with its worker and run.
     prepared: BTreeMap<String, ((usize, u64), Rows)>,
-    committed: BTreeSet<String>,
+    /// Each with the version under which it was.
+    committed: BTreeMap<String, u64>,
     /// The newest checkpoint that has rows here.
     version: u64,
 }
@@ -74,17 +86,21 @@ pub fn add(rows: &mut Rows, row: Row, weight: i64) {
 }
 
 fn without_aliases(pieces: &[String]) -> BTreeSet<&str> {
-    pieces.iter().filter_map(|piece| piece.split(' ').next()).collect()
+    let own = pieces.chunks(1).filter(|piece| Outbox::records(piece) == 0);
+    own.filter_map(|piece| piece[0].split(' ').next()).collect()
 }
 
 fn plan(table: &TableSpec<'_>, is_transactional: bool) -> Result<SinkRef> {
-    Ok(Arc::new(ModelSink { table: table.name.to_owned(), is_transactional, ..ModelSink::default() }))
+    let has_outbox = server().has_outboxes;
+    Ok(Arc::new(ModelSink { table: table.name.to_owned(), is_transactional, has_outbox, ..ModelSink::default() }))
 }
 
 #[derive(Clone, Debug, Default)]
 struct ModelSink {
     table: String,
     is_transactional: bool,
+    /// See [`Server::has_outboxes`].
+    has_outbox: bool,
     run: Arc<OnceLock<JobRun>>,
     run_number: Arc<OnceLock<u64>>,
     /// The pieces of earlier runs that this one commits while rows flow.
@@ -98,6 +114,11 @@ impl ModelSink {
 
     fn writer(&self) -> (usize, u64) {
         (self.run().worker(), *self.run_number.get().unwrap())
+    }
+
+    fn outbox(&self) -> Result<Option<Outbox>> {
+        let checkpoints = self.run().checkpoints.as_ref().filter(|_| self.has_outbox);
+        checkpoints.map(|checkpoints| Outbox::open(&checkpoints.folder)).transpose()
     }
 
     fn with_table<T>(&self, access: impl FnOnce(&mut Table) -> T) -> T {
@@ -139,19 +160,34 @@ impl PlannedSink for ModelSink {
     fn declare<'a>(&'a self, capabilities: &mut SinkCapabilities<'a>) {
         capabilities.supports_workers = true;
         capabilities.stores_by_key = !self.is_transactional;
+        capabilities.may_start_offline = self.has_outbox;
         if self.is_transactional {
+            capabilities.offline_outbox = self.has_outbox.then_some(self);
             capabilities.two_phase_commit = Some(self);
             capabilities.commit_recovery = Some(self);
         }
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
+        if self.has_outbox && server().down_until_us > scheduler::now_us() {
+            return Err(Diagnostic::new(Code::SinkUnavailable, "the server is down"));
+        }
         self.run.get_or_init(|| run.clone());
         Ok(())
     }
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(Writer { sink: self.clone(), unprepared: Rows::new() }))
+    }
+}
+
+impl OfflineOutbox for ModelSink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        trace::count("offline outboxes");
+        self.run.get_or_init(|| run.clone());
+        self.run_number.get_or_init(|| run.generation().unwrap().run);
+        let sink = self.clone();
+        Ok(Some(Box::new(move |init, schema, mode| sink.open(init, schema, mode))))
     }
 }
 
@@ -162,10 +198,23 @@ impl TwoPhaseCommit for ModelSink {
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        let pieces = without_aliases(pieces);
-        self.request(&format!("commit {pieces:?}"), |table| {
-            for piece in pieces.iter().filter(|piece| table.committed.insert((**piece).to_owned())) {
-                let Some((_, rows)) = table.prepared.remove(*piece) else {
+        let outbox = self.outbox()?;
+        if outbox.is_some() && pieces.is_empty() {
+            return Ok(());
+        }
+
+        let names = without_aliases(pieces);
+        self.request(&format!("commit {names:?}"), |table| {
+            for piece in names {
+                match table.committed.insert(piece.to_owned(), version) {
+                    Some(first) if self.has_outbox && first != version => {
+                        trace::fail(Promise::ExactRows, format!("piece {piece} is committed as {first} and as {version}"));
+                    }
+                    Some(_) => continue,
+                    None => {}
+                }
+
+                let Some((_, rows)) = table.prepared.remove(piece) else {
                     trace::fail(Promise::ExactRows, format!("piece {piece} of {} is committed after its removal", self.table));
                 };
                 for (row, weight) in rows {
@@ -173,14 +222,15 @@ impl TwoPhaseCommit for ModelSink {
                 }
                 table.version = table.version.max(version);
             }
-        })
+        })?;
+        outbox.map_or(Ok(()), |outbox| outbox.note_sent(version, pieces))
     }
 
     fn defers_commit(&self, _version: u64, pieces: &[String]) -> Result<bool> {
         let pieces = without_aliases(pieces);
-        let is_committed = self.with_table(|table| pieces.iter().any(|piece| table.committed.contains(*piece)));
+        let is_committed = self.with_table(|table| pieces.iter().any(|piece| table.committed.contains_key(*piece)));
         let has_deferred = !self.deferred.lock().unwrap().is_empty();
-        if !has_deferred && (is_committed || scheduler::random(|random| random.one_in(2))) {
+        if self.has_outbox || !has_deferred && (is_committed || scheduler::random(|random| random.one_in(2))) {
             return Ok(false);
         }
 
@@ -252,7 +302,14 @@ impl SinkWriter for Writer {
         let piece = (self.sink.writer(), std::mem::take(&mut self.unprepared));
         self.sink.with_table(|table| table.prepared.insert(name.clone(), piece));
         let aliases = std::mem::take(&mut server().padding_bytes).div_ceil(ALIAS_BYTES);
-        Ok((0..aliases).map(|nth| format!("{name} {nth:ALIAS_BYTES$}")).chain([name.clone()]).collect())
+        let mut pieces = Vec::from_iter((0..aliases).map(|nth| format!("{name} {nth:ALIAS_BYTES$}")).chain([name.clone()]));
+
+        if let Some(outbox) = self.sink.outbox()? {
+            let mut file = outbox.writer();
+            file.append(&[name.as_bytes()])?;
+            pieces.extend(file.prepare()?);
+        }
+        Ok(pieces)
     }
 
     fn finish(&mut self) -> Result<()> {

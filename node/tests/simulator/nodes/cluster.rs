@@ -143,6 +143,13 @@ impl Cluster {
         admin::status(worker).is_some_and(|status| status.state == WorkerState::Running) && self.standby_of(worker).is_none()
     }
 
+    /// Whether all workers that answer are running, and one says that it waits for a server.
+    pub fn runs_without_a_server(&self) -> bool {
+        let statuses = Vec::from_iter((0..HOSTS_MAX).filter_map(admin::status));
+        statuses.iter().all(|status| status.state == WorkerState::Running)
+            && statuses.iter().any(|status| status.has_waiting_connector)
+    }
+
     /// How many vnodes a worker has, as any other reports it after the first checkpoint of its start.
     pub fn vnodes_of(&self, worker: usize) -> Option<u32> {
         let statuses = (0..HOSTS_MAX).filter(|host| *host != worker).filter_map(admin::status);

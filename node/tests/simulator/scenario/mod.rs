@@ -60,6 +60,7 @@ pub fn run(seed: u64) -> ! {
     scheduler::start(random.next(), timing);
     std::panic::set_hook(Box::new(|panic| unsimulated(|| trace::fail(Promise::CleanFailure, panic.to_string()))));
 
+    sinks::server().has_outboxes = faults == [Fault::FailoverInOutage];
     let input = create_topics(random);
     let deployment = draw_deployment(&mut script);
     let hosts = Hosts { clock_skew_us_max: script.random.pick(&[0, 0, 200_000]), ..Hosts::default() };

@@ -7,12 +7,13 @@ use super::{Changes, STUCK_US, Scenario, new_location};
 use crate::deployment::{Layout, Platform};
 use crate::machine::disk::{self, LARGE_BYTES, Volume};
 use crate::machine::network::network;
-use crate::machine::scheduler::unsimulated;
-use crate::models::source;
+use crate::machine::scheduler::{NEVER, unsimulated};
+use crate::models::{sinks, source};
 use crate::nodes::cluster::Cluster;
 use crate::script::Fault;
 use crate::supervisor::Supervisor;
 use crate::trace::{self, Promise};
+use crate::workload::Target;
 
 /// A new worker loses its volume within this many effects after it has begun to join its group.
 const JOINING_EFFECTS_MAX: u64 = 30;
@@ -22,6 +23,8 @@ const TIGHT_PERCENT: u64 = 110;
 const REPAIR_US: u64 = 2_000_000;
 /// How long records keep arriving while a worker leaves or returns, µs.
 const MOVE_US: u64 = 2_000_000;
+/// Longer than plain machines wait before they share the vnodes of a lost one, µs.
+const LONG_OUTAGE_US: u64 = 8_000_000;
 
 impl Changes for Scenario<Cluster> {
     fn change(&mut self, fault: Fault) {
@@ -41,6 +44,7 @@ impl Changes for Scenario<Cluster> {
             Fault::DroppedHost => return self.drop_the_last_host(),
             Fault::LostNewVolume => return self.lose_the_volume_of_a_new_worker(),
             Fault::TightVolumes => return self.lose_a_host_with_tight_volumes(),
+            Fault::FailoverInOutage => return self.fail_over_during_an_outage(),
             Fault::Edit => {
                 self.edit();
                 self.redeploy(workers, Vec::new());
@@ -346,6 +350,63 @@ impl Scenario<Cluster> {
         }
         self.expect_copies();
         trace::count("tight volumes");
+    }
+
+    fn fail_over_during_an_outage(&mut self) {
+        self.expect_rows("before an outage");
+        self.produce_during_a_move();
+        let victim = self.await_moment(1);
+
+        // Otherwise the worker may be lost in the middle of a commit.
+        sinks::server().down_until_us = NEVER;
+        if self.random.one_in(2) {
+            self.run_until(MOVE_US, |_| false);
+        }
+
+        let stays_away = !self.random.one_in(3);
+        self.supervisor.hosts().lost = stays_away.then_some(victim);
+        if self.has_only_ledgers() && self.random.one_in(3) {
+            self.supervisor.terminate(victim);
+            self.expect("a node to exit", |cluster| !cluster.is_terminating(victim));
+            trace::count("evictions during an outage");
+        } else {
+            self.supervisor.kill(victim);
+        }
+        self.expect_run_during_an_outage("after the loss of a worker");
+
+        if stays_away {
+            self.run_until(LONG_OUTAGE_US, |_| false);
+            self.expect_run_during_an_outage("while a worker stays away");
+            // A new Raft group counts as running only once it has a checkpoint.
+            if self.has_only_ledgers() && self.random.one_in(2) {
+                self.lose_volume(victim);
+            }
+            self.supervisor.hosts().lost = None;
+            self.expect("a worker to get its work back", |cluster| cluster.is_at_home(victim));
+            self.expect_run_during_an_outage("after the return of a worker");
+        }
+
+        sinks::server().down_until_us = 0;
+        if self.random.one_in(2) {
+            let victim = self.await_moment(2);
+            self.lose_power(victim);
+        }
+        self.expect_rows("after an outage");
+        trace::count("failovers during an outage");
+    }
+
+    fn has_only_ledgers(&self) -> bool {
+        self.workload.sinks.iter().all(|(_, target)| *target == Target::Ledger)
+    }
+
+    /// A store holds up checkpoints while it is down, and so may files that were being published.
+    fn expect_run_during_an_outage(&mut self, when: &str) {
+        if self.has_only_ledgers() {
+            return self.expect_rows(&format!("{when}, with the targets down"));
+        }
+
+        self.produce(2);
+        self.expect(&format!("a run {when}, with the targets down"), Cluster::runs_without_a_server);
     }
 
     fn await_effects(&mut self, count: u64, what: &str) {

@@ -17,6 +17,8 @@ use super::{Pass, Target, find, has_checkpoint, starts_workers, wants_restore};
 const SHARE_DELAY: SignedDuration = SignedDuration::from_secs(60);
 /// How long it then runs before it gets vnodes again.
 const RETURN_DELAY: SignedDuration = SignedDuration::from_secs(30);
+/// How often the operator looks whether an outage still keeps it from moving vnodes.
+const OUTAGE_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 /// Only the first workers vote.
 const VOTERS_MAX: u32 = 5;
 /// The releases whose workers need each other in a rescale.
@@ -247,6 +249,12 @@ impl Pass<'_> {
         let Some(absent) = self.unbalanced().filter(|absent| is_unchanged && self.is_serving() && self.can_follow(absent)) else {
             return false;
         };
+
+        // The job rides out an outage, but a new start needs the server.
+        if (0..self.count()).filter_map(|ordinal| self.reply(ordinal)).any(|reply| reply.has_waiting_connector) {
+            self.requeue_at(self.now + OUTAGE_POLL_INTERVAL);
+            return false;
+        }
 
         let request = PrefetchRequest::new(self.status.epoch, self.count(), absent.clone());
         if self.prefetch_waits_for(&request).is_some() {

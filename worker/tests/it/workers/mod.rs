@@ -24,6 +24,8 @@ mod mongodb;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod orders;
+#[cfg(feature = "full")]
+mod outage;
 pub(crate) mod pods;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;

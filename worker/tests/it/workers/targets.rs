@@ -38,7 +38,7 @@ const SINKS: [(&str, &str, bool); 9] = [
 ];
 
 /// By target and ID.
-type Rows = BTreeMap<(String, i64), i64>;
+pub(super) type Rows = BTreeMap<(String, i64), i64>;
 
 /// The program, and the file with its stderr.
 pub(super) struct Run(Child, PathBuf);
@@ -112,7 +112,7 @@ fn job(postgres: u16, kafka: u16, redis: u16, clickhouse: &ClickHouse, receiver:
 }
 
 /// Inserts, updates, deletes and key moves over so few values that many undo each other.
-fn changes(seed: &mut u64) -> String {
+pub(super) fn changes(seed: &mut u64) -> String {
     let mut below = |limit: u64| {
         *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (*seed >> 33) % limit
@@ -131,7 +131,7 @@ fn changes(seed: &mut u64) -> String {
     (0..40).map(change).collect()
 }
 
-fn parsed(lines: &str) -> Rows {
+pub(super) fn parsed(lines: &str) -> Rows {
     let row = |line: &str| {
         let cells: Vec<_> = line.split('|').collect();
         ((cells[0].to_owned(), cells[1].parse().unwrap()), cells[2].parse().unwrap())
@@ -140,7 +140,7 @@ fn parsed(lines: &str) -> Rows {
 }
 
 /// The topic as compaction would leave it.
-fn compacted(records: &Path) -> Rows {
+pub(super) fn compacted(records: &Path) -> Rows {
     let text = std::fs::read_to_string(records).unwrap();
     let mut rows = Rows::new();
     for line in text.split_inclusive('\n').filter(|line| line.starts_with('{') && line.ends_with('\n')) {

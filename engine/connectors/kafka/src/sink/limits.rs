@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use rdkafka::consumer::Consumer;
+use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::connect::JobRun;
@@ -22,7 +23,7 @@ const EVENT_HUBS_REQUEST_BYTES: u64 = 1_046_528;
 /// The overhead of a single-record batch.
 const BATCH_OVERHEAD_BYTES: usize = 128;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Limits {
     pub request_bytes: usize,
     pub batch_bytes: usize,

@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use arrow::datatypes::SchemaRef;
 
 use crate::client::{Closing, at_start};
+use crate::connect::offline::{self, OfflineOutbox, OpenWriter};
 use crate::connect::outbox::Outbox;
 use crate::connect::{
     ACCEPT_LOSS, ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, HeldPieces, JobRun, KnownTarget, PARTIAL_COMMITS,
@@ -244,9 +245,14 @@ impl KafkaSink {
 
     fn connect(&self, run: &JobRun) -> Result<Arc<Session>> {
         let login = self.properties.login()?;
+        let limits = at_start(run, || Limits::fetch(&login, run, &self.topic))?;
+        self.new_session(run, login, limits)
+    }
+
+    fn new_session(&self, run: &JobRun, login: Arc<Login>, limits: Limits) -> Result<Arc<Session>> {
         Ok(Arc::new(Session {
             run: run.clone(),
-            limits: at_start(run, || Limits::fetch(&login, run, &self.topic))?,
+            limits,
             login,
             plan: self.plan.clone(),
             key_schema: KeySchema::load(run, &self.topic)?,
@@ -376,6 +382,8 @@ impl PlannedSink for KafkaSink {
         capabilities.shared_files = &[key_schema::FILE, KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
+        capabilities.offline_outbox = self.is_exactly_once.then_some(self);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -394,6 +402,10 @@ impl PlannedSink for KafkaSink {
         }
 
         let session = self.connect(run)?;
+        if self.is_exactly_once {
+            offline::remember(run, &session.limits)?;
+        }
+
         let known = match &run.checkpoints {
             Some(own) => KnownTopic::open(&session, self.address(&own.job, run.worker()), self.accepted_loss.as_deref())?,
             None => None,
@@ -535,6 +547,20 @@ impl TwoPhaseCommit for KafkaSink {
         }
 
         Ok(())
+    }
+}
+
+impl OfflineOutbox for KafkaSink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        let Some((checkpoints, limits)) = run.checkpoints.as_ref().zip(offline::recall(run)?) else { return Ok(None) };
+        let session = self.new_session(run, self.properties.login()?, limits)?;
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let address = self.address(&checkpoints.job, run.worker());
+
+        Ok(Some(Box::new(move |init, _, _| {
+            let target = Target::Outbox(outbox.writer(), address.clone());
+            Ok(Box::new(Writer::new(&session.plan, session.clone(), target, None, init.core.0)?))
+        })))
     }
 }
 

@@ -91,6 +91,7 @@ impl PlannedSink for LakeSink {
         capabilities.replaces_rows = self.may_hold_back();
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
+use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::table_options::ON_ERROR;
 use tiderace_connect::connect::{
@@ -22,6 +23,7 @@ use super::changes::{Batch, Change, Layout};
 use super::ledger::{Ledger, Published};
 use super::records;
 use super::session::Session;
+use super::target::Target;
 use super::url::{Address, TableName};
 use super::values::{Printer, print_row};
 use crate::catalog::Column;
@@ -133,6 +135,8 @@ impl PlannedSink for Sink {
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
+        capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
     }
 
     fn target(&self) -> Option<String> {
@@ -169,6 +173,10 @@ impl PlannedSink for Sink {
             );
         }
 
+        if let Some(ledger) = ledger.as_ref().filter(|ledger| ledger.published.is_some()) {
+            offline::remember(run, &ledger.target)?;
+        }
+
         *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), ledger };
         Ok(())
     }
@@ -192,18 +200,23 @@ impl PlannedSink for Sink {
 
     fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let Some(ledger) = self.ledger() else { return Ok(Box::new(Idle)) };
-        let (layout, columns) = ledger.target.select(&schema);
-        Ok(Box::new(Writer {
-            settings: self.settings.clone(),
-            outbox: ledger.published.as_ref().map(|published| published.outbox.writer()),
-            ledger,
-            layout,
-            columns,
-            has_layout: false,
-            values: String::new(),
-            batch: Batch::default(),
-            flushed: Instant::now(),
-        }))
+        let outlet = match &ledger.published {
+            Some(published) => Outlet::Outbox(published.outbox.writer()),
+            None => Outlet::Server(ledger.clone()),
+        };
+        Ok(Box::new(Writer::new(&self.settings, &ledger.target, &schema, outlet)))
+    }
+}
+
+impl OfflineOutbox for Sink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        let Some((checkpoints, target)) = run.checkpoints.as_ref().zip(offline::recall::<Target>(run)?) else { return Ok(None) };
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let settings = self.settings.clone();
+
+        Ok(Some(Box::new(move |_, schema, _| {
+            Ok(Box::new(Writer::new(&settings, &target, &schema, Outlet::Outbox(outbox.writer()))))
+        })))
     }
 }
 
@@ -265,14 +278,18 @@ impl SinkWriter for Idle {
     }
 }
 
+enum Outlet {
+    Outbox(OutboxWriter),
+    /// Changes go to the writer's batch, and from there to the server.
+    Server(Arc<Ledger>),
+}
+
 struct Writer {
     settings: Arc<Settings>,
-    ledger: Arc<Ledger>,
     layout: Layout,
     /// For each of the layout's columns, its field.
     columns: Vec<(usize, Column)>,
-    /// `None`: changes go to `batch`, and from there to the server.
-    outbox: Option<OutboxWriter>,
+    outlet: Outlet,
     /// Whether the outbox's piece has the layout.
     has_layout: bool,
     values: String,
@@ -281,14 +298,30 @@ struct Writer {
 }
 
 impl Writer {
+    fn new(settings: &Arc<Settings>, target: &Target, schema: &Schema, outlet: Outlet) -> Self {
+        let (layout, columns) = target.select(schema);
+        Self {
+            settings: settings.clone(),
+            layout,
+            columns,
+            outlet,
+            has_layout: false,
+            values: String::new(),
+            batch: Batch::default(),
+            flushed: Instant::now(),
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.batch.is_full() || self.batch.rows() >= self.settings.delivery.flush_rows
     }
 
     fn flush(&mut self) -> Result<()> {
-        if self.batch.rows() > 0 {
+        if let Outlet::Server(ledger) = &self.outlet
+            && self.batch.rows() > 0
+        {
             self.flushed = Instant::now();
-            self.ledger.write(&self.layout, &self.batch)?;
+            ledger.write(&self.layout, &self.batch)?;
             self.batch.clear();
         }
         Ok(())
@@ -317,10 +350,12 @@ impl SinkWriter for Writer {
             }
 
             let change = Change { is_delete, key_bytes, values: self.values.as_str().into() };
-            match &mut self.outbox {
-                Some(outbox) if self.has_layout => change.store(&[], outbox)?,
-                Some(outbox) => change.store(&serde_json::to_vec(&self.layout).map_err(Diagnostic::internal)?, outbox)?,
-                None => self.batch.push(&change),
+            match &mut self.outlet {
+                Outlet::Outbox(outbox) if self.has_layout => change.store(&[], outbox)?,
+                Outlet::Outbox(outbox) => {
+                    change.store(&serde_json::to_vec(&self.layout).map_err(Diagnostic::internal)?, outbox)?
+                }
+                Outlet::Server(_) => self.batch.push(&change),
             }
             self.has_layout = true;
         }
@@ -338,9 +373,11 @@ impl SinkWriter for Writer {
 
     fn prepare(&mut self) -> Result<Vec<String>> {
         self.flush()?;
-        self.ledger.store_commits()?;
         self.has_layout = false;
-        self.outbox.as_mut().map_or(Ok(Vec::new()), OutboxWriter::prepare)
+        match &mut self.outlet {
+            Outlet::Outbox(outbox) => outbox.prepare(),
+            Outlet::Server(ledger) => ledger.store_commits().map(|()| Vec::new()),
+        }
     }
 
     fn finish(&mut self) -> Result<()> {

@@ -1,6 +1,7 @@
 //! What the server says of a sink's table, and whether the sink can keep it right.
 
 use arrow::datatypes::{DataType, Field, Schema};
+use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::format::columns::sql_type;
 
@@ -59,6 +60,7 @@ fn keeps_keys(field: &Field, column: &Column) -> bool {
 }
 
 /// A sink's table at the start of a run.
+#[derive(Serialize, Deserialize)]
 pub struct Target {
     pub name: TableName,
     /// The declared columns, by their names in the job; those of the key come first.

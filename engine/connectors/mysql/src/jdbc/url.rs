@@ -29,7 +29,7 @@ pub struct Address {
 }
 
 /// A table and its database, unquoted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TableName {
     pub database: String,
     pub table: String,

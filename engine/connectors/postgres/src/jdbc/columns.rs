@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field, Schema, TimestampMicrosecondType};
+use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_base::types::time_digits;
@@ -18,7 +19,7 @@ use crate::values::{Printer, TextForm};
 
 const HALF_YEAR_US: i64 = 183 * 86_400 * 1_000_000;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Column {
     /// In the job, and quoted in the database.
     declared: String,
@@ -32,7 +33,7 @@ struct Column {
 }
 
 /// A sink's table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Columns {
     table: String,
     all: Vec<Column>,

@@ -10,6 +10,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
+use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{
     ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
@@ -345,6 +346,8 @@ impl PlannedSink for JdbcSink {
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
+        capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -358,6 +361,10 @@ impl PlannedSink for JdbcSink {
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.settings.delivery.check(run)?;
         let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
+        if matches!(started.role, Role::Unclaimed(_)) {
+            offline::remember(run, &started.columns)?;
+        }
+
         *self.run.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
         Ok(())
     }
@@ -479,6 +486,29 @@ impl TwoPhaseCommit for JdbcSink {
 
     fn remove_uncommitted(&self) -> Result<()> {
         self.with_run(|run| if let Role::Publisher(member) = &run.role { member.remove_uncommitted() } else { Ok(()) })
+    }
+}
+
+impl OfflineOutbox for JdbcSink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        let Some((checkpoints, columns)) = run.checkpoints.as_ref().zip(offline::recall::<Columns>(run)?) else {
+            return Ok(None);
+        };
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let settings = self.settings.clone();
+
+        Ok(Some(Box::new(move |_, schema, _| {
+            let (target, conversions) = columns.select(&schema)?;
+            Ok(Box::new(Writer {
+                settings: settings.clone(),
+                refusals: settings.refusals.clone(),
+                is_ordered: false,
+                conversions,
+                block: Block::new(target),
+                outlet: Outlet::Outbox(outbox.writer()),
+                flushed: Instant::now(),
+            }))
+        })))
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::Result;
+use tiderace_connect::connect::offline::{OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{
     ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, HeldPieces, JobRun, PlannedSink, RunCheckpoints, SinkCapabilities,
@@ -71,6 +72,8 @@ impl PlannedSink for RedisSink {
             !self.settings.allows_partial_commits && stale_keys::is_namespace(&self.settings.layout.prefix);
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = true;
+        capabilities.offline_outbox = Some(self);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -124,6 +127,15 @@ impl TwoPhaseCommit for RedisSink {
         // The checkpoint's output is needed if a resynchronization is withdrawn. The next run removes it.
         let outbox = self.publisher.with(|publisher| publisher.outbox.clone().filter(|_| !publisher.run.is_resync())).flatten();
         outbox.map_or(Ok(()), |outbox| outbox.clear_except(&self.held.pieces()))
+    }
+}
+
+impl OfflineOutbox for RedisSink {
+    fn offline_writers(&self, run: &JobRun) -> Result<Option<OpenWriter>> {
+        let Some(checkpoints) = &run.checkpoints else { return Ok(None) };
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let settings = self.settings.clone();
+        Ok(Some(Box::new(move |_, _, _| Ok(Box::new(writer::Writer::of_outbox(&settings, &outbox)?)))))
     }
 }
 

@@ -68,6 +68,14 @@ impl Writer {
             None => Outlet::None,
         };
 
+        Self::with_outlet(settings, outlet)
+    }
+
+    pub(super) fn of_outbox(settings: &Arc<Settings>, outbox: &Outbox) -> Result<Self> {
+        Self::with_outlet(settings, Outlet::Outbox(outbox.writer()))
+    }
+
+    fn with_outlet(settings: &Arc<Settings>, outlet: Outlet) -> Result<Self> {
         let encoder = settings.encoders.as_ref().map(|make| make()).transpose()?;
         Ok(Self { settings: settings.clone(), encoder, rejected: Vec::new(), outlet })
     }

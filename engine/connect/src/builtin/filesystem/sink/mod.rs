@@ -202,6 +202,7 @@ impl PlannedSink for FileSink {
         capabilities.may_hold_back = self.may_hold_back();
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.may_start_offline = capabilities.folder.is_none();
         capabilities.commits_without_version = true;
     }
 
