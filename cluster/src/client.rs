@@ -39,6 +39,10 @@ pub(crate) enum RequestError {
 }
 
 impl RequestError {
+    pub fn timed_out(time: Duration) -> Self {
+        Self::Other(format!("no answer within {time:?}"))
+    }
+
     pub fn from_error(error: &(dyn std::error::Error + 'static)) -> Self {
         let causes = || std::iter::successors(Some(error), |error| error.source());
         let tls = causes().find_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>());
@@ -118,7 +122,7 @@ impl Client {
             };
 
             let result = timeout(time_max + transfer_time(body.len()), attempts).await;
-            result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {time_max:?}"))))
+            result.unwrap_or_else(|_| Err(RequestError::timed_out(time_max)))
         });
         task.await.map_err(|error| RequestError::from_error(&error))?
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use tiderace_protocol::Log;
+use tiderace_protocol::{Log, Phase};
 
 use crate::client::{Client, RequestError};
 use crate::context::Context;
@@ -25,6 +25,8 @@ use crate::{Error, Readiness, WarmUp, lock};
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed greeting. It doubles up to [`INTERVAL`].
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause before a greeting counts for at most this part of its timeout.
+const PAUSE_PART: u32 = 3;
 
 /// What a worker was started as.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -260,7 +262,11 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
     let mut retry = RETRY_INTERVAL;
     loop {
         let asked = Instant::now();
-        let reply = client.post(GREETING_PATH, encode(&context, Some(greeting(&context)))).await;
+        let reply = tokio::select! {
+            biased;
+            reply = client.post(GREETING_PATH, encode(&context, Some(greeting(&context)))) => reply,
+            () = await_silence(&context, peer) => Err(RequestError::timed_out(context.timeout)),
+        };
         let pause = if take_reply(&context, peer, asked, reply) {
             retry = RETRY_INTERVAL;
             INTERVAL
@@ -274,6 +280,21 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
         // Two workers that wake each other must not spin.
         tokio::time::sleep(RETRY_INTERVAL).await;
         let _ = tokio::time::timeout(pause - RETRY_INTERVAL, peer.greet.notified()).await;
+    }
+}
+
+/// Returns when a peer has not answered for the link timeout, and no run is left that could go on with it. Its links have ended the
+/// run after that time; the greeting was sent up to an interval later, and the job would wait for its timeout too.
+async fn await_silence(context: &Context, peer: &Peer) {
+    if !peer.is_reachable() {
+        return std::future::pending().await;
+    }
+
+    // If this process was paused itself, the peer has had no chance to answer.
+    let elapsed = peer.state().asked.elapsed().min(context.timeout / PAUSE_PART);
+    tokio::time::sleep(context.timeout - elapsed).await;
+    while context.log.state().phase != Phase::Join {
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -299,6 +320,7 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
         (Err(RequestError::Other(reason)), None) => {
             let mut state = peer.state();
             if state.answer.take().is_some() {
+                context.leases_may_move.notify_one();
                 tracing::warn!("worker {ordinal} is unreachable: {reason}");
             }
             state.is_in_other_group = false;
