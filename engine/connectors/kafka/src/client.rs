@@ -28,6 +28,8 @@ pub const RETRY: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same after an abort, when there is nothing to commit and the next run is waiting.
 const ABORTED_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The shortest pause between two checks whether a client has closed.
+const CLOSE_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// With more clients that close in the background, the next waits for the oldest.
 const CLOSING_MAX: usize = 16;
 /// How long the event thread sleeps without an event. It bounds its life if it misses the end of its client.
@@ -207,7 +209,7 @@ pub struct Client {
     closed: Closed,
 }
 
-/// Clients that close in the background, as one with a group takes 100 ms for that. Dropping this waits for them.
+/// Clients that close in the background, as that may have to wait for a broker. Dropping this waits for them.
 #[derive(Default)]
 pub struct Closing(Mutex<Vec<Closed>>);
 
@@ -251,6 +253,21 @@ fn wake(thread: &SyncSender<()>) {
     let _ = thread.try_send(());
 }
 
+/// Dropping a consumer closes it too, but always waits 100 ms, which a job that moves would spend without output.
+fn close(consumer: &BaseConsumer<Context>) {
+    // One without a group has nothing to close.
+    if consumer.close_queue().is_err() {
+        return;
+    }
+
+    let began = Instant::now();
+    while !consumer.closed() {
+        if consumer.poll(Duration::ZERO).is_none() && !ffi::has_events(consumer.client()) {
+            std::thread::sleep((began.elapsed() / 4).clamp(CLOSE_PAUSE_MIN, RETRY));
+        }
+    }
+}
+
 impl Client {
     pub fn new(login: &Arc<Login>, run: &JobRun, mut config: ClientConfig, group: &str) -> Result<Arc<Self>> {
         config.set("group.id", group).set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
@@ -284,6 +301,7 @@ impl Client {
                     Some(Err(_)) | None => {}
                 }
             }
+            close(&own);
             drop((own, closing));
         };
         std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?;
