@@ -283,6 +283,11 @@ impl Committer {
     /// Sends what the broker lacks.
     fn attempt(&mut self, load: &Load<'_>) -> Result<()> {
         self.known.as_ref().map_or(Ok(()), |known| known.check())?;
+        if let Some(known) = self.known.as_ref().filter(|_| !load.files.is_empty()) {
+            // A writer that has started while the brokers were down has not noted it.
+            known.record.note_write()?;
+        }
+
         let (sender, found) = match self.connected.take() {
             Some((mut sender, marker)) => {
                 sender.count_partitions()?;
