@@ -98,6 +98,7 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
         let grows = matches!(s.faults[..], [Fault::RescaleInPlace(workers)] if workers > s.layout.processes());
         grows && s.layout.processes() > 1 && s.layout.max_parallelism.is_power_of_two()
     }),
+    ("waits for a standby", |s| s.faults == [Fault::Eviction] && s.layout.has_copies() && s.layout.processes() > 2),
     ("waits for a target", |s| s.faults == [Fault::TargetOutage]),
     ("wrong clocks", |s| matches!(s.faults[..], [Fault::WrongClock(_)])),
     ("zombies", |s| s.faults == [Fault::Isolation]),

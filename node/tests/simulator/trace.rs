@@ -29,7 +29,7 @@ pub enum Promise {
     Termination,
     /// Slow checkpoints don't keep a job from reading.
     Throughput,
-    /// An eviction and a worker's return switch at a checkpoint, so no input is read again.
+    /// An eviction waits for its standby. It and a worker's return switch at a checkpoint, so no input is read again.
     PlannedMoves,
 }
 

@@ -128,6 +128,8 @@ pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>)
         let is_awaited = followed.contains(&group.ordinal) || (0..group.workers).any(|worker| group.is_draining(worker));
         let moment = Moment { state: &state, followed: &followed, is_awaited, now: Instant::now(), idle: idle_time(group) };
         if !followed.is_empty() && last.as_ref().is_none_or(|last| last.is_next_due(&moment)) {
+            // This pass may be long, even if the last one was quick.
+            report(None);
             last = Some(Pass::make(member, options, &state, followed.clone()));
             report(last.as_ref());
         }

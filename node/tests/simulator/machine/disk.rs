@@ -18,6 +18,9 @@ pub use super::durability::lose_power;
 /// Has what pods mount and their termination logs, which are on no disk.
 pub const MOUNTS_FOLDER: &str = "mounts";
 
+/// How often a stalled thread checks whether it may go on, µs.
+const STALL_POLL_US: u64 = 50_000;
+
 /// By host.
 static DISKS: Mutex<BTreeMap<usize, Disk>> = Mutex::new(BTreeMap::new());
 /// The path and the owner of each descriptor, as of when it was last opened.
@@ -30,6 +33,10 @@ pub struct Disk {
     pub sync_us_max: u64,
     /// No sync completes before this time.
     pub stalled_until_us: u64,
+    /// A standby can't open the files that it loads ahead of a takeover.
+    pub stalls_preloads: bool,
+    /// It is waiting for one.
+    pub is_preload_stalled: bool,
     /// No space is left before this time.
     pub full_until_us: u64,
     pub fails_next_sync: bool,
@@ -103,6 +110,16 @@ fn fail<T>(errno: c_int, what: &'static str) -> Result<T, c_int> {
 /// `None` for standard output and the like.
 fn path_of(file: c_int) -> Option<String> {
     FILES.lock().unwrap().get(&file).map(|(path, _)| path.clone())
+}
+
+/// Called before a file is opened without being created.
+pub(super) fn await_open() {
+    let host = process::host();
+    while of_host(host, |disk| disk.stalls_preloads) && std::thread::current().name() == Some("preload") {
+        of_host(host, |disk| disk.is_preload_stalled = true);
+        scheduler::sleep(STALL_POLL_US);
+        of_host(host, |disk| disk.is_preload_stalled = false);
+    }
 }
 
 /// Passes on the result of `open`.

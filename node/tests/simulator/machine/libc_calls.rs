@@ -140,6 +140,7 @@ replace! {
             return failed(libc::ENOENT);
         }
         if flags & libc::O_CREAT == 0 {
+            disk::await_open();
             return disk::opened(real::open64(path, flags, mode), name);
         }
 

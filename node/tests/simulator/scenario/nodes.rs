@@ -23,6 +23,10 @@ const TIGHT_PERCENT: u64 = 110;
 const REPAIR_US: u64 = 2_000_000;
 /// How long records keep arriving while a worker leaves or returns, µs.
 const MOVE_US: u64 = 2_000_000;
+/// Long enough for a greeting to arrive, µs.
+const GREETING_US: u64 = 200_000;
+/// How long a standby lags after an eviction has begun, µs. A drain waits for longer.
+const LAG_US: u64 = 1_000_000;
 /// Longer than plain machines wait before they share the vnodes of a lost one, µs.
 const LONG_OUTAGE_US: u64 = 8_000_000;
 
@@ -151,10 +155,14 @@ impl Scenario<Cluster> {
         let table = self.workload.main_table();
         let repeated = source::repeated_reads(table);
 
-        self.move_out_and_back(victim);
+        self.move_out(victim, self.deployment.layout.has_copies());
+        self.move_back(victim);
+
         // As in a rolling update, the next one leaves as soon as its standby is back.
         let workers = self.deployment.layout.processes();
-        self.move_out_and_back((victim + workers - 1) % workers);
+        let next = (victim + workers - 1) % workers;
+        self.move_out(next, false);
+        self.move_back(next);
         self.expect_rows("after a worker's return");
 
         match source::repeated_reads(table) - repeated {
@@ -163,13 +171,42 @@ impl Scenario<Cluster> {
         }
     }
 
-    fn move_out_and_back(&mut self, victim: usize) {
+    fn move_out(&mut self, victim: usize, standbys_lag: bool) {
         self.produce_during_a_move();
         self.supervisor.hosts().lost = Some(victim);
-        self.supervisor.terminate(victim);
+        if standbys_lag {
+            self.terminate_while_standbys_lag(victim);
+        } else {
+            self.supervisor.terminate(victim);
+        }
+
         self.expect("a takeover", |cluster| !cluster.is_terminating(victim) && cluster.standby_of(victim).is_some());
         self.expect_rows("after an eviction");
+    }
 
+    fn terminate_while_standbys_lag(&mut self, victim: usize) {
+        let hosts = 0..self.deployment.layout.processes();
+        let stall = |stalls| {
+            for host in hosts.clone() {
+                disk::of_host(host, |disk| disk.stalls_preloads = stalls);
+            }
+        };
+
+        stall(true);
+        self.expect("standbys to begin loading", |_| {
+            hosts.clone().all(|host| disk::of_host(host, |disk| disk.is_preload_stalled))
+        });
+        // Their greetings are on the way.
+        self.run_until(GREETING_US, |_| false);
+
+        self.supervisor.terminate(victim);
+        if self.run_until(LAG_US, |cluster| !cluster.is_at_home(victim)) {
+            trace::violation(Promise::PlannedMoves, format!("worker {victim} has stopped before its standby caught up"));
+        }
+        stall(false);
+    }
+
+    fn move_back(&mut self, victim: usize) {
         if self.random.one_in(3) {
             self.lose_volume(victim);
         }
