@@ -15,13 +15,13 @@ use super::{FAST_CHECKPOINTS, JoinJob, holds, signal, until};
 use crate::{EVENTS, EXAMPLE, tiderace, tiderace_with};
 
 /// The parent process, in a folder that is also its temporary directory.
-struct Run {
+pub(super) struct Run {
     child: Child,
     folder: PathBuf,
 }
 
 impl Run {
-    fn start(folder: &Path, sql: &str, arguments: &[&str]) -> Self {
+    pub fn start(folder: &Path, sql: &str, arguments: &[&str]) -> Self {
         Self::start_with(folder, sql, arguments, File::create(folder.join("stdout")).unwrap().into())
     }
 
@@ -39,7 +39,7 @@ impl Run {
         Self { child: child.unwrap(), folder: folder.to_owned() }
     }
 
-    fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         std::fs::read_to_string(self.folder.join(name)).unwrap()
     }
 
@@ -72,7 +72,7 @@ impl Run {
     }
 
     /// Whether worker 0 has its own state, a copy of that of worker 2, and the records without which it has no vote.
-    fn is_at_home(&self) -> bool {
+    pub fn is_at_home(&self) -> bool {
         let record = |worker: usize| {
             let text =
                 std::fs::read_to_string(self.directory().join(format!("worker-0/copies/worker-{worker}/record.json"))).ok()?;
@@ -83,12 +83,12 @@ impl Run {
             && record(2).is_some_and(|other| other["current"] == serde_json::json!([0, 2]))
     }
 
-    fn has_exited(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
     }
 
     /// Kills the current process of worker 0, if it has one.
-    fn kill_first_worker(&self) -> Option<u32> {
+    pub fn kill_first_worker(&self) -> Option<u32> {
         let process = self.find_worker(0)?;
         kill_process(Pid::from_raw(process as i32)?, Signal::KILL).ok().map(|()| process)
     }

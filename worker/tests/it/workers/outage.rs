@@ -6,11 +6,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use rustix::process::Signal;
+use tiderace_engine::runtime::restore::StoredCheckpoint;
 
 use super::alerts::clickhouse::{ClickHouse, UPSERTS};
 use super::copies::{await_copies, pods_with_copies};
 use super::failover::{await_all_at_home, await_takeover};
 use super::kafka::Broker;
+use super::local::Run;
 use super::pods::Pods;
 use super::redis::Redis;
 use super::targets::{changes, compacted, parsed};
@@ -201,22 +203,58 @@ fn checkpoints_go_on_after_a_failover_and_each_target_catches_up() {
     await_targets(&|| pods.log(0));
 }
 
+/// Writes the numbers from 1 to the table `numbers`, which it creates.
+fn numbers_job(network: &Network, postgres: &postgres::Server) -> String {
+    postgres.run("sql", "CREATE TABLE numbers (n bigint)");
+    format!(
+        "{FAST_CHECKPOINTS} CREATE TABLE t (n BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100',
+           'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '1000000');
+         CREATE TABLE numbers (n BIGINT) WITH (connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:{}/tiderace',
+           username = 'tiderace', password = 'tiderace', 'table-name' = 'numbers');
+         INSERT INTO numbers SELECT n FROM t;",
+        network.port_for(postgres.port)
+    )
+}
+
+#[test]
+fn a_local_worker_that_has_lost_its_folder_joins_without_the_target() {
+    let postgres = postgres::Server::start();
+    let network = Network::default();
+    let folder = tempfile::tempdir().unwrap();
+    let rows = || postgres.run("sql", "SELECT count(*) FROM numbers").parse::<u64>().unwrap();
+    let version = |worker: usize| {
+        let stored = StoredCheckpoint::open(&folder.path().join(format!("kept/worker-{worker}/checkpoints")));
+        stored.ok().flatten().map_or(0, |stored| stored.version())
+    };
+
+    let flags = ["--workers=3", "--copies=2", "--checkpoint-dir=kept"];
+    let mut run = Run::start(folder.path(), &numbers_job(&network, &postgres), &flags);
+    until("rows and copies", || holds(rows() > 0 && version(0) > 1, run.read("stderr")));
+
+    network.set_cut(true);
+    run.kill_first_worker();
+    until("the folder to go", || std::fs::remove_dir_all(folder.path().join("kept/worker-0")));
+    let lost = version(1);
+    until("worker 0 to run again", || {
+        assert!(!run.has_exited(), "{}", run.read("stderr"));
+        holds(version(0) > lost + 2 && run.is_at_home(), run.read("stderr"))
+    });
+
+    let before = rows();
+    network.set_cut(false);
+    until("the output to follow", || holds(rows() > before, run.read("stderr")));
+    assert_eq!(postgres.run("sql", "SELECT count(*) - count(DISTINCT n) FROM numbers"), "0");
+}
+
 #[test]
 fn checkpoints_without_the_target_do_not_hide_an_old_copy_of_the_volumes() {
     let postgres = postgres::Server::start();
     let network = Network::default();
     let number = |query: &str| postgres.run("sql", query).parse::<u64>().unwrap_or(0);
     let committed = || number("SELECT checkpoint FROM tiderace_commits");
-    postgres.run("sql", "CREATE TABLE numbers (n bigint)");
 
     let mut pods = pods_with_copies(3);
-    pods.set_job(&format!(
-        "{FAST_CHECKPOINTS} CREATE TABLE t (n BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100');
-         CREATE TABLE numbers (n BIGINT) WITH (connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:{}/tiderace',
-           username = 'tiderace', password = 'tiderace', 'table-name' = 'numbers');
-         INSERT INTO numbers SELECT n FROM t;",
-        network.port_for(postgres.port)
-    ));
+    pods.set_job(&numbers_job(&network, &postgres));
 
     let run_and_kill = |pods: &mut Pods| {
         pods.start_all();
