@@ -42,7 +42,7 @@ def commit():
 
 
 def shared_libraries(program):
-    """The loader and the libraries that a program is linked with, at the paths where the loader looks."""
+    """The loader and the libraries that a program is linked with."""
     with open(program, "rb") as file:
         if file.read(4) != b"\x7fELF":
             return []
@@ -52,6 +52,15 @@ def shared_libraries(program):
     if "not found" in listing.stdout:
         fail(f"{program} needs a library that is missing:\n{listing.stdout}")
     return re.findall(r"(/\S+)", listing.stdout)
+
+
+def path_in_image(library: str, libraries: list[str]) -> str:
+    """Libraries go beside libc: without this machine's ld.so.cache, the loader looks only in its default folders."""
+    name = os.path.basename(library)
+    libc = next((one for one in libraries if os.path.basename(one).startswith("libc.so")), None)
+    if libc is None or name.startswith("ld-"):
+        return library
+    return os.path.join(os.path.dirname(libc), name)
 
 
 def stripped(program, folder):
