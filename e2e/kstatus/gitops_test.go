@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/cel-go/cel"
+	"cel.dev/cel-go/cel"
 	lua "github.com/yuin/gopher-lua"
 	"go.yaml.in/yaml/v2"
 )

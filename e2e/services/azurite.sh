@@ -10,7 +10,7 @@
 HERE=$(dirname "$(readlink -f "$0")")
 . "$HERE/_lib.sh"
 e2e_init azurite
-VERSION=3.35.0
+VERSION=3.38.0
 PORT=${TIDERACE_AZURITE_PORT:-29100}
 DIST=$E2E_DIST/azurite-$VERSION
 ACCOUNT=tide KEY=$(printf tiderace-secret | base64)

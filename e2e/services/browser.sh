@@ -10,8 +10,7 @@
 HERE=$(dirname "$(readlink -f "$0")")
 . "$HERE/_lib.sh"
 SERVICE=browser
-# These versions run on Debian 12's Node.js 18.
-PACKAGES=(typescript@5.9.3 eslint@9.39.1 @eslint/js@9.39.1 playwright-core@1.56.1)
+PACKAGES=(typescript@7.1.2 eslint@10.17.0 @eslint/js@10.0.1 playwright-core@1.66.1)
 DIST=$E2E_DIST/browser-$(cksum <<<"${PACKAGES[*]}" | cut -d' ' -f1)
 export NODE_PATH=$DIST/node_modules
 
@@ -34,7 +33,10 @@ build() {
 }
 
 install_packages() {
-  require "$1" npm
+  if ! _have npm || ! node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'; then
+    "$HERE/../../.ci/skip" "the console's checks need Node.js 26 or newer" || exit 1
+    exit "$1"
+  fi
   e2e_install_once "$DIST" build
 }
 

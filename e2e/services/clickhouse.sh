@@ -11,7 +11,7 @@
 HERE=$(dirname "$(readlink -f "$0")")
 . "$HERE/_lib.sh"
 e2e_init clickhouse
-VERSION=26.11.1
+VERSION=26.12.0
 PORT=${TIDERACE_CLICKHOUSE_PORT:-28123}
 DIST=$E2E_DIST/chdb-core-$VERSION
 VERBS='sql|lint'

@@ -6,7 +6,7 @@
 #   TIDERACE_GLUE_PORT   29300
 . "$(dirname "$(readlink -f "$0")")/_lib.sh"
 e2e_init glue
-VERSION=5.2.5
+VERSION=5.2.7
 PORT=${TIDERACE_GLUE_PORT:-29300}
 DIST=$E2E_DIST/moto-$VERSION
 MARK=$DIST

@@ -24,7 +24,7 @@ VERBS='available|java FILE ARGUMENT…'
 # skip STATUS: exits with it on a machine without a JDK and Maven. In CI that is a failure.
 skip() {
   if command -v javac >/dev/null && command -v mvn >/dev/null; then return; fi
-  "$HERE/../../.ci/skip" 'the Iceberg catalog tests need a JDK, 17 or newer, and Apache Maven' || exit 1
+  "$HERE/../../.ci/skip" 'the Iceberg catalog tests need a JDK, 25 or newer, and Apache Maven' || exit 1
   exit "$1"
 }
 

@@ -43,7 +43,7 @@ do_install() (
   # Several homes may share the download.
   mkdir -p "$E2E_DIST"; exec 7>"$E2E_DIST/.kafka.lock"; flock 7
   [ ! -e "$DIST/.complete" ] || return 0
-  need java 'a Java 17 or newer runtime'; need mvn 'Apache Maven'
+  need java 'a Java 25 or newer runtime'; need mvn 'Apache Maven'
   say "fetching $VERSION with Maven"
   local tmp; tmp=$(mktemp -d "$E2E_DIST/.kafka.XXXXXX")
   cp "$HERE/kafka-pom.xml" "$tmp/pom.xml"

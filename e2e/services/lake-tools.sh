@@ -8,15 +8,15 @@
 HERE=$(dirname "$(readlink -f "$0")")
 . "$HERE/_lib.sh"
 SERVICE=lake-tools
-PACKAGES=('pyiceberg[sql-sqlite]==0.12.0' pyiceberg-core==0.10.1 deltalake==1.7.0 polars==2.2.0 pyarrow==27.0.0 boto3==1.45.8
-  ruff==0.17.8 mypy==2.5.0)
+PACKAGES=('pyiceberg[sql-sqlite]==0.12.0' pyiceberg-core==0.11.0 deltalake==1.8.0 polars==2.2.0 pyarrow==27.0.0 boto3==1.45.15
+  ruff==0.17.9 mypy==2.5.0)
 DIST=$E2E_DIST/lake-tools-$(cksum <<<"${PACKAGES[*]}" | cut -d' ' -f1)
 
 # install STATUS: exits with it on a machine without Python. In CI that is a failure.
 install() {
   [ ! -e "$DIST/.complete" ] || return 0
-  if ! python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    "$HERE/../../.ci/skip" 'the lake tests need Python 3.11 or newer, with venv' || exit 1
+  if ! python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null; then
+    "$HERE/../../.ci/skip" 'the lake tests need Python 3.14 or newer, with venv' || exit 1
     exit "$1"
   fi
   e2e_install_once "$DIST" build

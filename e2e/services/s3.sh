@@ -6,7 +6,7 @@
 #
 #   TIDERACE_S3_PORT     29000
 #   TIDERACE_S3_BUCKETS  buckets to create, separated by spaces (default: tiderace)
-#   TIDERACE_S3_VERSION  v1.8.0; needs Go 1.25 or newer, and the first build takes minutes
+#   TIDERACE_S3_VERSION  v1.8.0; needs Go 1.27 or newer, and the first build takes minutes
 #
 # Each bucket is a folder in $STATE/objects and each object a plain file, so tests can inspect and
 # damage them. Attributes are kept in $STATE/meta, so the file system needs no extended attributes.
@@ -22,7 +22,7 @@ PATH=$PATH:/usr/local/go/bin
 # skip STATUS: exits with it on a machine without the server and Go. In CI that is a failure.
 skip() {
   if [ -e "$DIST/.complete" ] || command -v go >/dev/null; then return; fi
-  "$(dirname "$(readlink -f "$0")")/../../.ci/skip" 'the S3 tests need Go 1.25 or newer: https://go.dev/dl' || exit 1
+  "$(dirname "$(readlink -f "$0")")/../../.ci/skip" 'the S3 tests need Go 1.27 or newer: https://go.dev/dl' || exit 1
   exit "$1"
 }
 

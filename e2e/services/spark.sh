@@ -22,6 +22,9 @@ build() {
 }
 
 case ${1:-} in install | python) ;; *) die "usage: ${0##*/} install|python ARGUMENT…" ;; esac
-if ! _have java || ! _have mvn; then exec "$HERE/../../.ci/skip" 'the Spark tests need Java 17 or 21, and Apache Maven'; fi
+if ! JAVA_HOME=$("$HERE/older-jdk") || ! _have mvn; then
+  exec "$HERE/../../.ci/skip" 'the Spark tests need Java 17 or 21, and Apache Maven'
+fi
+export JAVA_HOME
 e2e_install_once "$DIST" build
 [ "$1" = install ] || SPARK_LOCAL_IP=127.0.0.1 PYTHONDONTWRITEBYTECODE=1 exec "$DIST/bin/python" "${@:2}"

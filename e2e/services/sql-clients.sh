@@ -15,11 +15,12 @@ HERE=$(dirname "$(readlink -f "$0")")
 SERVICE=sql-clients
 CHECKS=$HERE/../clients
 PSYCOPG=3.3.11
-JDBC=42.7.8
+JDBC=42.7.15
+# connectorx has no build for Python 3.15, which is why .python-version names 3.14.
 LIBRARIES=(adbc-driver-flightsql==1.13.0 adbc-driver-postgresql==1.13.0 asyncpg==0.32.0 connectorx==0.4.6
-  pandas==3.1.2 polars==2.2.0 "psycopg[binary]==$PSYCOPG" psycopg2-binary==2.9.13 pyarrow==27.0.0 sqlalchemy==2.1.10)
+  pandas==3.1.2 polars==2.2.0 "psycopg[binary]==$PSYCOPG" psycopg2-binary==2.9.13 pyarrow==27.0.0 sqlalchemy==2.1.11)
 SUPERSET=(apache-superset==6.1.0 cachetools flask-caching==2.3.1 psycopg2-binary==2.9.13 rich)
-NODE=(kysely@0.28.21 pg@8.23.1 sequelize@6.37.8 typeorm@1.1.4)
+NODE=(kysely@0.29.10 pg@8.23.1 sequelize@6.37.8 typeorm@1.1.4)
 PATH=$PATH:/usr/local/go/bin
 
 # available CLIENT
@@ -27,11 +28,11 @@ available() {
   case $1 in
     psql) command -v psql ;;
     node) command -v npm ;;
-    psycopg | python | superset) command -v psql && python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' ;;
+    psycopg | python | superset) command -v psql && python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 14))' ;;
     jdbc) command -v javac && command -v mvn ;;
     pgx) command -v go ;;
   esac >/dev/null 2>&1 && return
-  "$HERE/../../.ci/skip" "cannot test $1: the clients need PostgreSQL, Python 3.11 with venv, a JDK with Maven, Node and Go" || exit 1
+  "$HERE/../../.ci/skip" "cannot test $1: the clients need PostgreSQL, Python 3.14 with venv, a JDK with Maven, Node and Go" || exit 1
   return 1
 }
 

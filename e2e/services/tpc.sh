@@ -16,7 +16,7 @@ build() {
 }
 
 [[ ${1:-} =~ ^tpc(h|ds)$ ]] || die "usage: ${0##*/} tpch|tpcds TIDERACE [OPTION]…"
-python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
-  exec "$HERE/../../.ci/skip" 'the TPC queries need Python 3.11 or newer, with venv'
+python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null ||
+  exec "$HERE/../../.ci/skip" 'the TPC queries need Python 3.14 or newer, with venv'
 e2e_install_once "$DIST" build
 exec "$DIST/bin/python" -B -u "$HERE/../../worker/benches/tpc/$1.py" "${@:2}"

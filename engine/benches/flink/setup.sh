@@ -1,5 +1,7 @@
 # Sourced by the scripts in this folder, which set `here`, and perhaps another `version` of Flink.
 # pip fetches Flink's jars (350 MB) at the first run; FLINK_LIB=folder takes yours.
+JAVA_HOME=$("$here/../../../e2e/services/older-jdk")
+export JAVA_HOME PATH=$JAVA_HOME/bin:$PATH
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tiderace/flink${version:+-$version}
 lib=${FLINK_LIB:-$cache/pyflink/lib}
 [ -d "$lib" ] || python3 -m pip install --quiet --no-deps --target "$cache" "apache-flink-libraries==${version:-2.3.0}" >&2
