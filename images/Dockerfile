@@ -3,7 +3,7 @@
 #   docker build -f images/Dockerfile --target tiderace -t tiderace .
 #   docker build -f images/Dockerfile --target tiderace-operator -t tiderace-operator .
 # The files of an image are those that images/build chooses, so that both ways give the same.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends binutils ca-certificates cmake g++ git libssl-dev make perl pkg-config python3 zlib1g-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src

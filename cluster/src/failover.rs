@@ -50,7 +50,7 @@ pub(crate) async fn assign_leases<F: Future>(
     commit: impl Fn(Proposal) -> F,
     resign: impl AsyncFn(),
 ) -> Infallible {
-    let Some(failover_timeout) = context.failover_timeout else { return std::future::pending().await };
+    let Some(failover_timeout) = context.failover_timeout else { std::future::pending().await };
     let own = context.identity.ordinal;
     let mut judge = None;
     let mut hand_back = HandBack::new(context.fault_timeout());

@@ -373,7 +373,7 @@ struct Threads {
 
 impl Threads {
     fn new(context: Arc<Context>, volume: Volume, listener: Option<TcpListener>) -> std::io::Result<Self> {
-        // One thread, also for safety: on several, this version of openraft can send a later leader's commit index with a
+        // One thread, also for safety: on several, openraft has been seen to send a later leader's commit index with a
         // request of an earlier one.
         let raft = Builder::new_current_thread().thread_name("raft-io").enable_all().build()?;
         let threads = LINK_THREADS_MAX.min(context.identity.workers - 1);

@@ -188,8 +188,8 @@ impl<'t> Reader<'t> {
         let mut documents = Vec::new();
         while let Some((event, source)) = self.next()? {
             match event {
-                Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
-                Event::StreamEnd => break,
+                Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {}
+                Event::StreamEnd { .. } => break,
                 event => documents.push(self.node(event, source)?),
             }
         }
@@ -202,7 +202,7 @@ impl<'t> Reader<'t> {
         loop {
             match self.events.next_event() {
                 None => return Ok(None),
-                Some(Ok((Event::Comment(..), _))) => {}
+                Some(Ok((Event::Comment { .. }, _))) => {}
                 Some(Ok(next)) => return Ok(Some(next)),
                 Some(Err(error)) => {
                     let at = error.marker().byte_offset().unwrap_or(0).min(self.text.len());
@@ -215,7 +215,7 @@ impl<'t> Reader<'t> {
     fn node(&mut self, event: Event<'t>, source: Source) -> Result<Node, Error> {
         let start = source.byte_range().unwrap_or_default();
         let (nodes, height, bytes) = match &event {
-            Event::Alias(id) => self.anchors.get(id).map_or((1, 1, 0), size),
+            Event::Alias { anchor_id, .. } => self.anchors.get(anchor_id).map_or((1, 1, 0), size),
             _ => (1, 1, 0),
         };
         self.nodes += nodes + bytes / BYTES_PER_NODE;
@@ -234,19 +234,22 @@ impl<'t> Reader<'t> {
 
         let anchor = event.anchor_id().filter(|id| *id > 0);
         let is_in_flow = self.flow_depth > 0;
-        let has_brackets =
-            matches!(event, Event::SequenceStart(StructureStyle::Flow, ..) | Event::MappingStart(StructureStyle::Flow, ..));
+        let has_brackets = matches!(
+            event,
+            Event::SequenceStart { style: StructureStyle::Flow, .. } | Event::MappingStart { style: StructureStyle::Flow, .. }
+        );
         self.flow_depth += usize::from(has_brackets);
         self.depth += 1;
 
         let node = match event {
-            Event::Scalar(text, style, ..) => {
+            Event::Scalar { value: text, style, .. } => {
                 let resolved = tag.filter(|_| !is_text).and_then(|tag| resolve_tag(&tag, &text));
-                let (text, is_plain) = resolved.unwrap_or_else(|| (text.into_owned(), style == ScalarStyle::Plain && !is_text));
+                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && !is_text;
+                let (text, is_plain) = resolved.unwrap_or_else(|| (text.into_owned(), is_plain));
                 Node { value: Value::Scalar { text, is_plain }, span: self.trimmed(start), is_in_flow }
             }
-            Event::Alias(id) => {
-                let Some(mut node) = self.anchors.get(&id).cloned() else {
+            Event::Alias { anchor_id, .. } => {
+                let Some(mut node) = self.anchors.get(&anchor_id).cloned() else {
                     return Err(invalid("an alias cannot refer to a value that contains it", &start));
                 };
                 self.shared.push(node.span.clone());
@@ -256,11 +259,11 @@ impl<'t> Reader<'t> {
                 }
                 Node { span: start, is_in_flow, ..node }
             }
-            Event::SequenceStart(style, ..) => {
+            Event::SequenceStart { style, .. } => {
                 let mut items: Vec<Node> = Vec::new();
                 let end = loop {
                     match self.next_inside(&start)? {
-                        (Event::SequenceEnd, end) => break end,
+                        (Event::SequenceEnd { .. }, end) => break end,
                         (event, source) => items.push(self.node(event, source)?),
                     }
                 };
@@ -268,12 +271,12 @@ impl<'t> Reader<'t> {
                 let span = self.around(start, items.last().map(|item| item.span.end), &end, is_flow);
                 Node { value: Value::List { items, is_flow }, span, is_in_flow }
             }
-            Event::MappingStart(style, ..) => {
+            Event::MappingStart { style, .. } => {
                 let mut entries = Vec::<Entry>::new();
                 let mut keys = HashSet::new();
                 let end = loop {
                     let (event, source) = self.next_inside(&start)?;
-                    if event == Event::MappingEnd {
+                    if matches!(event, Event::MappingEnd { .. }) {
                         break source;
                     }
 

@@ -408,7 +408,7 @@ fn pod_status(pod: &Pod, address: Ipv4Addr, is_check: bool) -> Value {
 
 /// Tracks the worker certificates that the operator issues, by server name.
 async fn follow_certificates(client: Client, certificates: Arc<Certificates>) -> Result<()> {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = tiderace_tls::provider();
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     let config = watcher::Config::default().labels("tiderace.dev/job");
 
@@ -431,7 +431,9 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
 
 /// Responds as the worker of the pod that owns the address. Clients aren't authenticated: only the operator is measured.
 async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> Result<()> {
-    let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
+    let builder =
+        rustls::ServerConfig::builder_with_provider(tiderace_tls::provider().into()).with_safe_default_protocol_versions()?;
+    let mut config = builder.with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
 
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));

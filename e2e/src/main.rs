@@ -71,7 +71,7 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     // Fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = tiderace_tls::provider().install_default();
 
     // Scenarios mostly wait, so they all run on this thread.
     match tokio::task::LocalSet::new().run_until(run(Arguments::parse().command)).await {

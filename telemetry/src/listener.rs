@@ -15,6 +15,7 @@ use axum::extract::ConnectInfo;
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use axum_server::accept::Accept;
+use axum_server::tls::{TlsInfo, TlsService};
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use axum_server::{Handle, Server};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
@@ -125,7 +126,7 @@ impl Service<SocketAddr> for Admission {
         };
         let router = self.router.clone();
         let permit = Arc::new(permit);
-        ready(Ok(Session { router, peer, permit, certificate: None, opened: Instant::now(), age_max: self.limits.age }))
+        ready(Ok(Session { router, peer, permit, opened: Instant::now(), age_max: self.limits.age }))
     }
 }
 
@@ -135,7 +136,6 @@ struct Session {
     router: Router,
     peer: SocketAddr,
     permit: Arc<Place>,
-    certificate: Option<ClientCertificate>,
     opened: Instant,
     age_max: Duration,
 }
@@ -151,8 +151,9 @@ impl Service<Request<Incoming>> for Session {
 
     fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
         request.extensions_mut().insert(ConnectInfo(self.peer));
-        if let Some(certificate) = &self.certificate {
-            request.extensions_mut().insert(certificate.clone());
+        if let Some(der) = request.extensions().get::<Arc<TlsInfo>>().and_then(|tls| tls.peer_certificates.first()) {
+            let certificate = ClientCertificate(der.as_slice().into());
+            request.extensions_mut().insert(certificate);
         }
 
         let busy = Arc::new(OnceLock::new());
@@ -232,23 +233,18 @@ impl Accept<TcpStream, Session> for PlainAcceptor {
     }
 }
 
-/// Adds the client's certificate to the session.
+/// Logs why a handshake has failed.
 #[derive(Clone)]
 struct TlsAcceptor(RustlsAcceptor<PlainAcceptor>);
 
 impl Accept<TcpStream, Session> for TlsAcceptor {
     type Stream = <RustlsAcceptor<PlainAcceptor> as Accept<TcpStream, Session>>::Stream;
-    type Service = Session;
-    type Future = BoxFuture<io::Result<(Self::Stream, Session)>>;
+    type Service = TlsService<Session>;
+    type Future = BoxFuture<io::Result<(Self::Stream, Self::Service)>>;
 
     fn accept(&self, stream: TcpStream, session: Session) -> Self::Future {
         let handshake = self.0.accept(stream, session);
-        Box::pin(async move {
-            let (stream, mut session) = handshake.await.inspect_err(|error| tracing::debug!(%error, "TLS handshake failed"))?;
-            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            session.certificate = certificate.map(|der| ClientCertificate(der.as_ref().into()));
-            Ok((stream, session))
-        })
+        Box::pin(async move { handshake.await.inspect_err(|error| tracing::debug!(%error, "TLS handshake failed")) })
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn run(context: &Arc<Context>, store: Store) -> Result<Infallib
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(context.snapshot_entries),
         max_in_snapshot_log_to_keep: context.snapshot_entries / 8,
-        backoff: "100ms".to_owned(),
+        backoff: Some("100ms".to_owned()),
         ..openraft::Config::default()
     };
 

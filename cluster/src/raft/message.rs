@@ -1,7 +1,7 @@
 //! The bodies of Raft requests and replies.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
 use tiderace_protocol::Proposal;
 
 use super::codec::{self, EntryHead, Id, Malformed, Reader, SnapshotHead, VoteHead, Writer};
@@ -33,7 +33,7 @@ enum Head {
 /// Replies are small, so they use openraft's serde support, as JSON.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Reply {
-    Append(AppendEntriesResponse<Types>),
+    Append(StreamAppendResult<Types>),
     Vote(VoteResponse<Types>),
     Snapshot(Vote),
     /// Whether the proposal is committed.

@@ -31,12 +31,12 @@ pub fn is_quorum(workers: usize, ordinals: impl Iterator<Item = usize>) -> bool 
 openraft::declare_raft_types!(pub(crate) Types: D = Encoded, R = (), Node = EmptyNode);
 
 pub(crate) type Raft = openraft::Raft<Types, machine::Machine>;
-pub(crate) type Entry = openraft::Entry<Leader, EntryPayload<Encoded, u64, EmptyNode>>;
+pub(crate) type Entry = openraft::Entry<Leader, EntryPayload<Encoded, Membership>>;
 pub(crate) type LogId = openraft::LogId<Leader>;
 pub(crate) type Vote = openraft::Vote<Leader>;
-pub(crate) type Snapshot = openraft::Snapshot<Leader, u64, EmptyNode, Bytes>;
-type SnapshotMeta = openraft::SnapshotMeta<Leader, u64, EmptyNode>;
-type StoredMembership = openraft::StoredMembership<Leader, u64, EmptyNode>;
+pub(crate) type Snapshot = openraft::Snapshot<Leader, Membership, Bytes>;
+type SnapshotMeta = openraft::SnapshotMeta<Leader, Membership>;
+type StoredMembership = openraft::StoredMembership<Leader, Membership>;
 type Leader = LeaderId<u64, u64>;
 type Membership = openraft::Membership<u64, EmptyNode>;
 

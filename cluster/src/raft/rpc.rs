@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{EmptyNode, LogIdOptionExt, RaftNetworkFactory, RaftNetworkV2};
 use tokio::task::JoinHandle;
 
@@ -18,7 +18,7 @@ use crate::server::RAFT_PATH;
 /// Handles a peer's request; `None` if Raft has stopped.
 pub(crate) async fn answer(raft: &Raft, request: Request) -> Option<Reply> {
     Some(match request {
-        Request::Append(request) => Reply::Append(raft.append_entries(request).await.ok()?),
+        Request::Append(request) => Reply::Append(raft.append_entries(request).await.ok()?.map_err(Into::into)),
         Request::Vote(request) => Reply::Vote(raft.vote(request).await.ok()?),
         Request::PreVote(request) => Reply::Vote(raft.pre_vote(request).await.ok()?),
         Request::Snapshot(vote, snapshot) => Reply::Snapshot(raft.install_full_snapshot(vote, snapshot).await.ok()?.vote),
@@ -36,24 +36,24 @@ fn unexpected() -> Unreachable<Types> {
     Unreachable::from_string("unexpected reply")
 }
 
-type Appended = Result<AppendEntriesResponse<Types>, Unreachable<Types>>;
+type Appended = Result<AppendResult<Types>, Unreachable<Types>>;
 
 async fn append(client: Client, request: AppendEntriesRequest<Types>) -> Appended {
     let peer = client.peer();
     let vote = request.vote;
     let start = request.prev_log_id.next_index();
     let commit = request.leader_commit.next_index();
-    let end = start + request.entries.len() as u64;
     let acknowledged = peer.acknowledged(vote);
     let Reply::Append(response) = call(&client, &Request::Append(request)).await? else { return Err(unexpected()) };
 
-    match response {
-        AppendEntriesResponse::Success => peer.acknowledge(vote, end, commit.min(end)),
+    let response = response.map_err(AppendError::from);
+    match &response {
+        Ok(last) => peer.acknowledge(vote, last.next_index(), commit.min(last.next_index())),
         // openraft asserts that this never happens. The peer stops once a greeting tells it what it has lost.
-        AppendEntriesResponse::Conflict if start <= acknowledged => {
+        Err(AppendError::Conflict { .. }) if start <= acknowledged => {
             return Err(Unreachable::from_string("the worker has lost entries that it had acknowledged"));
         }
-        _ => {}
+        Err(_) => {}
     }
 
     Ok(response)
@@ -105,7 +105,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         Ok(if self.is_for_heartbeats { self.send_heartbeat(request).await } else { append(self.client.clone(), request).await }?)
     }
 

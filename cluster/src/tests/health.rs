@@ -82,8 +82,8 @@ fn nobody_is_replaced_if_most_have_the_same_trouble_or_the_job_does_not_mind() {
     assert_eq!(world.after(1000), [0, 1, 2]);
 
     world.reports = vec![Report::default(); 3];
-    for worker in 1..3 {
-        world.reports[worker].health.fault = Some(Fault::Bucket);
+    for report in &mut world.reports[1..3] {
+        report.health.fault = Some(Fault::Bucket);
     }
     world.stuck = vec![2];
     assert_eq!(world.after(1000), [0, 1, 2]);

@@ -103,7 +103,7 @@ fn a_client_needs_the_certificate_of_a_worker() {
     let builder = || {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(job.authority.pem().as_bytes()).unwrap()).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(tiderace_tls::provider()));
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots)
     };
     let (certificate, key) = job.authority.issue("tiderace-operator");

@@ -46,8 +46,9 @@ fn corrected(release: &Path, kind: &str) -> Vec<(String, String)> {
 /// `tiderace` as it was built beside these tests.
 fn tiderace(folder: &Path) -> Command {
     let tests = std::env::current_exe().unwrap();
-    let program = tests.parent().unwrap().parent().unwrap().join("tiderace");
-    assert!(program.exists(), "{} is missing: `make compat` builds it", program.display());
+    let program = tests.ancestors().map(|folder| folder.join("tiderace")).find(|program| program.is_file());
+    let program =
+        program.unwrap_or_else(|| panic!("no folder above {} has `tiderace`: `make compat` builds it", tests.display()));
     let mut command = Command::new(program);
     command.current_dir(folder).stdin(Stdio::null());
     command

@@ -87,7 +87,7 @@ impl Program {
         let general = loops.next_back()?;
 
         for faster in loops {
-            if faster.batches_to_skip.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+            if faster.batches_to_skip.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
                 match self.run_loop(faster, inputs, rows) {
                     None => faster.batches_to_skip.store(SKIPPED_BATCHES, Relaxed),
                     outputs => return outputs,

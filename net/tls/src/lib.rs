@@ -10,7 +10,7 @@ mod trust;
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ConfigBuilder, DEFAULT_VERSIONS, ServerConfig, SupportedProtocolVersion};
 
@@ -18,6 +18,15 @@ pub use pem::{Certificate, Identity, authorities, certificates, read};
 pub use trust::{Trust, has_name, system_roots};
 
 type Versions<'a> = &'a [&'static SupportedProtocolVersion];
+
+/// The cryptography of all our uses of rustls.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange, but our other libraries link ring too, and aws-lc is a large C build"
+)]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// A client without a certificate of its own.
 pub fn client(trust: Trust) -> ClientConfig {
@@ -52,7 +61,7 @@ pub fn peers(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<(ServerConfig,
 }
 
 fn client_builder(versions: Versions<'_>, trust: Trust) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let builder = ClientConfig::builder_with_provider(default_provider().into()).with_protocol_versions(versions);
+    let builder = ClientConfig::builder_with_provider(provider().into()).with_protocol_versions(versions);
     builder.expect("ring supports TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(trust.verifier())
 }
 
@@ -66,12 +75,12 @@ fn secret_server(versions: Versions<'_>, ca: Option<&[u8]>, certificate: &[u8], 
     let mut clients = WebPkiClientVerifier::no_client_auth();
     if let Some(ca) = ca {
         let roots = trust::root_store(authorities("ca.crt", ca)?);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider().into());
         clients = verifier.build().map_err(|error| format!("ca.crt: {error}"))?;
     }
 
     let Identity { chain, key } = Identity::new(certificates("tls.crt", certificate)?, "tls.key", key)?;
-    ServerConfig::builder_with_provider(default_provider().into())
+    ServerConfig::builder_with_provider(provider().into())
         .with_protocol_versions(versions)
         .and_then(|builder| builder.with_client_cert_verifier(clients).with_single_cert(chain, key))
         .map_err(|error| format!("tls.crt and tls.key: {error}"))

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, Read as _};
 
 use rustls::RootCertStore;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -56,7 +55,7 @@ impl Identity {
     pub fn new(chain: Vec<Certificate>, name: &str, pem: &[u8]) -> Result<Self, String> {
         let mut keys = PrivateKeyDer::pem_slice_iter(without_bom(pem)).map_while(Result::ok);
         let first = keys.next().ok_or_else(|| format!("{name} has no unencrypted PEM private key"))?;
-        let fitting = keys.find(|key| CertifiedKey::from_der(chain.clone(), key.clone_key(), &default_provider()).is_ok());
+        let fitting = keys.find(|key| CertifiedKey::from_der(chain.clone(), key.clone_key(), &crate::provider()).is_ok());
         Ok(Self { chain, key: fitting.unwrap_or(first) })
     }
 }

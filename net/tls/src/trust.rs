@@ -28,7 +28,7 @@ impl Trust {
     pub const SYSTEM: Self = Self::SystemAnd(Vec::new());
 
     pub(crate) fn verifier(self) -> Arc<dyn ServerCertVerifier> {
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = crate::provider().signature_verification_algorithms;
         Arc::new(Verifier { trust: self, roots: OnceLock::new(), algorithms })
     }
 }

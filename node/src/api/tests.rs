@@ -80,7 +80,7 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
 
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(tiderace_tls::provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);

@@ -179,7 +179,7 @@ impl Transfer {
         let decision = decide(&lead)?;
         let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
         let deliveries = lead.into_deliveries(&decision.folder, &|worker| self.deliveries_for(worker)).map_err(one)?;
-        let pins = Some(self.pins.names().map_err(one)?).filter(|_| self.absent().is_empty());
+        let pins = self.absent().is_empty().then_some(self.pins.names().map_err(one)?);
         Ok(Agreement { start_id, decision, deliveries, pins })
     }
 

@@ -19,7 +19,7 @@ const LEASE_SECONDS_MAX: i64 = 30;
 /// Runs the checks and returns a sentence for each problem.
 pub async fn check(args: &CheckArgs) -> Result<Vec<String>> {
     // Another library may have installed the same provider already.
-    let _already = rustls::crypto::ring::default_provider().install_default();
+    let _already = tiderace_tls::provider().install_default();
     let config = kube::Config::infer()
         .await
         .context("no cluster configuration found: set KUBECONFIG, or run in a pod with a service account")?;

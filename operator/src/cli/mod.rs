@@ -16,7 +16,6 @@ use crate::controller::render::{RENDERER_VERSION, Scale, TemplateInput};
 use crate::model::names;
 
 /// Runs the command line of `tiderace-operator`.
-#[must_use]
 pub fn main_with_arguments() -> ExitCode {
     let (cli, defaults) = crate::args::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let result = match cli.command {

@@ -64,7 +64,7 @@ pub(crate) async fn run_with(args: RunArgs, defaults: JobDefaults) -> Result<boo
 
 async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
     // Another library may have installed the same provider already.
-    let _already = rustls::crypto::ring::default_provider().install_default();
+    let _already = tiderace_tls::provider().install_default();
     let stop = CancellationToken::new();
     tokio::spawn(stop_on_signal(stop.clone()));
 

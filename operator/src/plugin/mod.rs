@@ -79,7 +79,6 @@ pub(crate) enum Outcome {
 
 /// Runs the command line. Exit codes: 0 for success, 1 for an unhealthy job, 2 for a usage or cluster error, 3 for a change
 /// that would drop state.
-#[must_use]
 pub fn main_with_arguments() -> ExitCode {
     let cli = Cli::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -123,7 +122,7 @@ async fn connect(connection: &Connection) -> anyhow::Result<Session> {
     let namespace = connection.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
 
     // Several crates bring a crypto provider, so one must be chosen explicitly.
-    let _already_set = rustls::crypto::ring::default_provider().install_default();
+    let _already_set = tiderace_tls::provider().install_default();
     let mut kubectl = vec![std::env::var_os("KUBECTL_PATH").unwrap_or_else(|| "kubectl".into())];
     kubectl.extend(connection.kubeconfig.iter().flat_map(|path| ["--kubeconfig".into(), path.into()]));
     kubectl.extend(connection.context.iter().flat_map(|context| ["--context".into(), context.into()]));

@@ -468,7 +468,7 @@ mod tests {
     /// Through two years of renewals, peers with yesterday's files and with today's trust each other.
     #[test]
     fn old_and_new_files_trust_each_other_through_every_renewal() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = tiderace_tls::provider().install_default();
         let mut old = renew(None, 0);
         let mut authorities = 1;
         for day in 1..730 {
@@ -513,14 +513,14 @@ mod tests {
         let roots = std::sync::Arc::new(roots);
         let certificate = CertificateDer::from_pem_slice(stored.as_bytes()).unwrap();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now.as_second()).unwrap()));
-        let client = WebPkiClientVerifier::builder(roots.clone()).build().unwrap();
+        let client = WebPkiClientVerifier::builder_with_provider(roots.clone(), tiderace_tls::provider().into()).build().unwrap();
         if client.verify_client_cert(&certificate, &[], time).is_ok() {
             return true;
         }
 
         use rustls::client::danger::ServerCertVerifier;
 
-        let server = WebPkiServerVerifier::builder(roots).build().unwrap();
+        let server = WebPkiServerVerifier::builder_with_provider(roots, tiderace_tls::provider().into()).build().unwrap();
         let name = names::server_name("orders", "shop").try_into().unwrap();
         server.verify_server_cert(&certificate, &[], &name, &[], time).is_ok()
     }

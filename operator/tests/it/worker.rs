@@ -574,7 +574,7 @@ impl Workers {
 
 /// Whether who trusts `authorities` trusts a certificate: of a server by that name, or of a client.
 pub fn is_trusted(authorities: &str, certificate: &str, server: Option<&str>, now: Timestamp) -> Result<(), String> {
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = std::sync::Arc::new(tiderace_tls::provider());
     let mut roots = RootCertStore::empty();
     for der in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
         roots.add(der.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;

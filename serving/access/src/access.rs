@@ -102,9 +102,10 @@ impl Access {
     }
 
     fn new_account(&self, role: &Role) -> Arc<Account> {
+        let salted_password = gen_salted_password(&role.password, &self.salt(&role.name), SCRAM_ITERATIONS);
         Arc::new(Account {
             password_tag: hmac::sign(&self.0.password_key, role.password.as_bytes()),
-            salted_password: gen_salted_password(&role.password, &self.salt(&role.name), SCRAM_ITERATIONS),
+            salted_password: salted_password.expect("pgwire accepts its own number of iterations"),
             login: Login { role: role.name.as_str().into(), grants: watch::Sender::new(None) },
         })
     }

@@ -44,7 +44,7 @@ impl SessionTable {
         }
 
         let wide = |b: &[u8]| b.iter().rev().fold(0_u64, |n, byte| n << 8 | u64::from(*byte));
-        let serials: Vec<_> = rest.chunks_exact(SESSION_BYTES).map(|s| (wide(&s[..8]), wide(&s[8..]))).collect();
+        let serials: Vec<_> = rest.as_chunks::<SESSION_BYTES>().0.iter().map(|s| (wide(&s[..8]), wide(&s[8..]))).collect();
         let table = Self { value_bytes: number(12), next_session: wide(&header[16..24]), serials };
         if !table.serials.windows(2).all(|pair| pair[0].0 < pair[1].0) {
             return Err("duplicate or out-of-order session".to_owned());

@@ -140,7 +140,8 @@ impl Workload {
         let keys = if random.below(4) == 0 { 12 } else { setup.keys };
         let key = key_of(random.below(keys));
         let bytes = if random.below(300) == 0 { 1500 } else { random.below(300) };
-        let mut value = Some(vec![random.next() as u8; bytes as usize]).filter(|_| random.below(5) > 0);
+        let content = vec![random.next() as u8; bytes as usize];
+        let mut value = (random.below(5) > 0).then_some(content);
         model.now_us += 1;
         shard.expiring(EXPIRING, 8, TTL).advance(model.now_us);
 

@@ -41,7 +41,6 @@ pub fn main_with_arguments() -> Exit {
 
 /// Like [`main_with_arguments`], with all exit codes.
 #[doc(hidden)]
-#[must_use]
 pub fn main_with_exit_code() -> ExitCode {
     ExitCode::from(match run_command() {
         Outcome::Exit(exit) => exit.code(),

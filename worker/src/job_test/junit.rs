@@ -10,7 +10,7 @@ use super::outcome::{Outcome, Suite};
 
 /// The outcomes as a document.
 pub(super) fn document(suites: &[Suite], elapsed: Duration) -> io::Result<Vec<u8>> {
-    let mut writer = Writer::new_with_indent(Vec::new(), b' ', 2);
+    let mut writer = Writer::new_with_indent(Vec::new(), ' ', 2);
     writer.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
 
     let count = |count: fn(&Suite) -> usize| suites.iter().map(count).sum::<usize>().to_string();
@@ -139,10 +139,10 @@ mod tests {
             match reader.read_event().unwrap() {
                 Event::Start(element) | Event::Empty(element) => {
                     let names_of = element.attributes().map(|attribute| attribute.unwrap());
-                    let names_of = names_of.filter(|attribute| attribute.key.as_ref() == b"name");
+                    let names_of = names_of.filter(|attribute| attribute.key.as_ref() == "name");
                     names.extend(names_of.map(|attribute| attribute.value.into_owned()));
                 }
-                Event::Text(part) => texts += &String::from_utf8_lossy(&part),
+                Event::Text(part) => texts += &*part,
                 Event::Eof => break,
                 _ => {}
             }

@@ -413,7 +413,7 @@ impl<'a> Launch<'a> {
                 }
                 None => {
                     // A restart would not find a temporary directory again.
-                    if let Some(why) = restarts.poll(Some(&self.restore).filter(|_| self.is_named)) {
+                    if let Some(why) = restarts.poll(self.is_named.then_some(&self.restore)) {
                         screen.say(console, &why);
                         workers.stop();
                     }

@@ -63,8 +63,8 @@ fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
     let mut first = 0usize;
     let mut second = 0usize;
     let mut all = 0usize;
-    for pair in head.chunks_exact(2) {
-        if pair == [0, 0] {
+    for pair in head.as_chunks::<2>().0 {
+        if *pair == [0, 0] {
             return None;
         }
         first += usize::from(pair[0] == 0);
@@ -149,12 +149,11 @@ impl Recoder {
             },
             Self::Utf32 { is_big, begun } => {
                 begun.extend_from_slice(bytes);
-                let units = begun.chunks_exact(4);
-                let rest = units.remainder().to_vec();
+                let (units, rest) = begun.as_chunks::<4>();
+                let rest = rest.to_vec();
 
                 let mut filled = 0;
-                for unit in units {
-                    let unit = [unit[0], unit[1], unit[2], unit[3]];
+                for &unit in units {
                     let number = if *is_big { u32::from_be_bytes(unit) } else { u32::from_le_bytes(unit) };
                     if piece.len() - filled < 4 {
                         take(&mut piece[..filled]);

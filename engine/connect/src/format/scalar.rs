@@ -16,7 +16,7 @@ pub const DAY_US: i64 = 86_400_000_000;
 /// A parsed decimal: `digits × 10^exponent`, without leading or trailing zeros in `digits`.
 struct Number {
     negative: bool,
-    digits: smallvec::SmallVec<[u8; 48]>,
+    digits: smallvec::SmallVec<u8, 48>,
     exponent: i64,
 }
 
@@ -441,7 +441,7 @@ pub fn parse_base64(text: &str) -> Option<Vec<u8>> {
 
     let mut out = Vec::with_capacity(bytes.len() / 4 * 3);
     let groups = bytes.len() / 4;
-    for (g, group) in bytes.chunks_exact(4).enumerate() {
+    for (g, group) in bytes.as_chunks::<4>().0.iter().enumerate() {
         let padding = group.iter().rev().take_while(|b| **b == b'=').count();
         if padding > 2 || (padding > 0 && g + 1 != groups) {
             return None;

@@ -34,7 +34,7 @@ const SETTINGS: [(&str, &str); 7] = [
 ];
 
 /// The cells of a row; on the stack, for most tables.
-pub type Row<'a> = SmallVec<[Cell<'a>; 32]>;
+pub type Row<'a> = SmallVec<Cell<'a>, 32>;
 
 /// Unusable after a [`Fault`], except after a statement's error whose `ReadyForQuery` was awaited.
 pub struct Connection {

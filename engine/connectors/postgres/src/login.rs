@@ -98,7 +98,7 @@ impl<'a> Login<'a> {
         let time_out =
             |socket: &TcpStream, after| socket.set_read_timeout(Some(after)).and(socket.set_write_timeout(Some(after)));
 
-        let mut answer = [b'N'];
+        let mut answer = *b"N";
         if self.wants_tls {
             let mut request = BytesMut::new();
             frontend::ssl_request(&mut request);

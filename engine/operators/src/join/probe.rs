@@ -195,13 +195,13 @@ impl Probe {
         let mut bytes = 0;
         while let Some(partner) = self.partners.get(self.paired.0) {
             let changes = &delta.groups[partner.group as usize].changes;
-            for at in changes.start + self.paired.1..changes.end {
+            let first = changes.start + self.paired.1;
+            for (at, change) in (first..).zip(&delta.changes[first..changes.end]) {
                 if visited == SLICE_ROWS || bytes >= SLICE_BYTES {
                     self.paired.1 = at - changes.start;
                     return;
                 }
                 visited += 1;
-                let change = &delta.changes[at];
                 if change.effect != 0 {
                     bytes += partner.bytes as usize + change.bytes as usize;
                     self.pairs.push((self.paired.0 as u32, at as u32));

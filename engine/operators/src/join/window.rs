@@ -47,7 +47,7 @@ impl Windows {
     }
 
     pub(super) fn start_after(&mut self, event_time_us: i64) {
-        self.late_start.after_us = Some(event_time_us).filter(|_| !self.window.is_processing);
+        self.late_start.after_us = (!self.window.is_processing).then_some(event_time_us);
     }
 
     fn now(&self, watermark: Watermark, time_us: i64) -> i64 {

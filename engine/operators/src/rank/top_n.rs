@@ -521,6 +521,6 @@ impl Operator for TopN {
     }
 
     fn start_after(&mut self, event_time_us: i64) {
-        self.late_start.after_us = Some(event_time_us).filter(|_| self.waits_for_time());
+        self.late_start.after_us = self.waits_for_time().then_some(event_time_us);
     }
 }

@@ -273,7 +273,7 @@ impl WarmCore {
     ) -> bool {
         // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
         let has_file = |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
-        let found = Some(std::mem::take(&mut self.found)).filter(|_| tables.files().iter().all(has_file));
+        let found = tables.files().iter().all(has_file).then_some(std::mem::take(&mut self.found));
         let spills_alike = |loaded: &Preloaded| loaded.directory() == spill.as_ref().and_then(|spill| spill.path.parent());
         let Some(mut loaded) = found.and_then(|found| found.into_loaded(tables.version())).filter(spills_alike) else {
             // The state of other workers makes room for it.

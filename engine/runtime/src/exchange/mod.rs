@@ -332,7 +332,7 @@ impl Exchange {
             .iter()
             .copied()
             .filter(|edge| self.edges[*edge].port == port)
-            .collect::<smallvec::SmallVec<[_; 4]>>();
+            .collect::<smallvec::SmallVec<_, 4>>();
 
         let last = readers.pop();
         for edge in readers {

@@ -33,14 +33,15 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 fn condition(rng: &mut Rng) -> Option<Condition> {
     let is_above = rng.below(2) == 0;
     let bound = if is_above { rng.between(0, 3) } else { rng.between(4, 9) };
-    Some(Condition { column: pick(rng, &[1, 2]), is_above, bound }).filter(|_| rng.below(2) == 0)
+    let column = pick(rng, &[1, 2]);
+    (rng.below(2) == 0).then_some(Condition { column, is_above, bound })
 }
 
 /// A condition that the optimizer moves below groupings and ranks, and across joins.
 fn key_condition(rng: &mut Rng) -> Option<Condition> {
     let is_above = rng.below(2) == 0;
     let bound = if is_above { rng.between(0, 1) } else { rng.between(2, 3) };
-    Some(Condition { column: 0, is_above, bound }).filter(|_| rng.below(2) == 0)
+    (rng.below(2) == 0).then_some(Condition { column: 0, is_above, bound })
 }
 
 fn item(rng: &mut Rng, column: usize) -> Item {
@@ -122,7 +123,10 @@ fn changes(rng: &mut Rng) -> [Vec<Change>; 3] {
         let mut all = Vec::new();
         let mut current = Vec::<Change>::new();
         for id in 0..2 * CHANGES as i64 {
-            let mut value = |most: i64| Some(rng.between(0, most)).filter(|_| rng.below(10) > 0);
+            let mut value = |most: i64| {
+                let number = rng.between(0, most);
+                (rng.below(10) > 0).then_some(number)
+            };
             let row = [value(3), value(7), value(7), (table != CHANGING).then_some(2 * id + 1)];
             if table == CHANGING && !current.is_empty() && rng.below(3) == 0 {
                 let (id, row, _) = current.swap_remove(rng.below(current.len() as u64) as usize);

@@ -108,7 +108,7 @@ impl Login {
     async fn new(session: &Session, role: &ServingRole) -> anyhow::Result<Self> {
         let password = read_secret(session, &role.password_secret_ref.name, &role.password_secret_ref.key).await?;
         let mut random = [0; 18];
-        let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
+        let filled = tiderace_tls::provider().secure_random.fill(&mut random);
         anyhow::ensure!(filled.is_ok(), "cannot get random numbers from the operating system");
         let authorization = basic(&role.name, password.trim_end_matches(['\r', '\n'])).try_into()?;
         Ok(Self { token: URL_SAFE_NO_PAD.encode(random), authorization })

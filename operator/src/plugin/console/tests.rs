@@ -14,7 +14,7 @@ const HOST: &str = "orders-sql.shop.svc";
 
 /// Starts a worker that echoes the login. Returns its address and certificate.
 async fn worker() -> (SocketAddr, String) {
-    let _already_set = rustls::crypto::ring::default_provider().install_default();
+    let _already_set = tiderace_tls::provider().install_default();
     let issued = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     let tls = RustlsConfig::from_pem(issued.cert.pem().into(), issued.signing_key.serialize_pem().into()).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap().into_std().unwrap();

@@ -112,7 +112,6 @@ impl Statement {
     }
 
     /// Runs the query. The parameters are cast to their types.
-    #[must_use]
     pub fn execute(&self, snapshot: &Snapshot, parameters: Vec<ScalarValue>) -> Rows {
         let values = match self.typed_values(parameters) {
             Ok(values) => values,

@@ -49,7 +49,7 @@ impl PageChecksums {
 
     /// The read of a range that covers one or more results of [`part_of`](Self::part_of).
     pub(crate) fn read_of(&self, location: FrameLocation, range: Range<usize>) -> PartRead {
-        let checksums = SmallVec::from_slice(&self.0[1 + range.start / UNIT_BYTES..=range.end.div_ceil(UNIT_BYTES)]);
+        let checksums = SmallVec::from(&self.0[1 + range.start / UNIT_BYTES..=range.end.div_ceil(UNIT_BYTES)]);
         PartRead { location, range, checksums }
     }
 }
@@ -59,7 +59,7 @@ impl PageChecksums {
 pub(crate) struct PartRead {
     pub(super) location: FrameLocation,
     pub(super) range: Range<usize>,
-    checksums: SmallVec<[u32; 4]>,
+    checksums: SmallVec<u32, 4>,
 }
 
 impl PartRead {

@@ -247,7 +247,7 @@ impl PointTable {
     fn forget(&mut self, hash: u64, at: u64, older: bool) {
         self.index.remove(hash, at);
         if older && (self.keeps_tombstones() || self.log.tracks_pages()) {
-            let key = SmallVec::<[u8; 64]>::from_slice(self.log.key(at));
+            let key = SmallVec::<u8, 64>::from(self.log.key(at));
             self.leave_tombstone(hash, &key);
         }
         self.log.free(at);

@@ -71,7 +71,7 @@ impl PointTable {
     }
 
     /// The addresses and bytes of the records in `read` that may have this hash.
-    pub(crate) fn candidates_in<'p>(&self, hash: u64, read: PageRead<'p>) -> SmallVec<[(u64, &'p [u8]); 2]> {
+    pub(crate) fn candidates_in<'p>(&self, hash: u64, read: PageRead<'p>) -> SmallVec<(u64, &'p [u8]), 2> {
         let mut probe = self.index.probe(hash);
         let mut found = SmallVec::new();
         while let Some(at) = probe.next() {

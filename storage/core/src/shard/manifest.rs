@@ -187,8 +187,8 @@ impl ManifestDraft {
         bytes[..8].copy_from_slice(&page.number.to_le_bytes());
 
         let words = [page.location.segment, page.location.sector, page.location.sectors, page.location.crc];
-        for (location, word) in bytes[8..].chunks_exact_mut(4).zip(words) {
-            location.copy_from_slice(&word.to_le_bytes());
+        for (location, word) in bytes[8..].as_chunks_mut::<4>().0.iter_mut().zip(words) {
+            *location = word.to_le_bytes();
         }
         self.bytes.extend_from_slice(&bytes);
         self.pages += 1;

@@ -193,7 +193,7 @@ fn issue_certificate(pods: &Pods) -> Arc<ClientConfig> {
     write(pods, "tls.key", &issued.signing_key.serialize_pem());
     let mut roots = RootCertStore::empty();
     roots.add(issued.cert.der().clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(tiderace_tls::provider()));
     Arc::new(builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth())
 }
 

@@ -319,7 +319,7 @@ fn issue_certificates(folder: &Path, host: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(root.der().clone()).unwrap();
 
-    let operator = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let operator = ClientConfig::builder_with_provider(Arc::new(tiderace_tls::provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)

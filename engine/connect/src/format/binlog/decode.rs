@@ -40,7 +40,7 @@ const CANAL_OTHERS: &[&str] = &[
 const MAXWELL_OTHERS: &[&str] =
     &["bootstrap-start", "bootstrap-complete", "heartbeat", "table-create", "table-alter", "database-create", "database-alter"];
 
-type Texts<'a> = SmallVec<[&'a str; 32]>;
+type Texts<'a> = SmallVec<&'a str, 32>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {

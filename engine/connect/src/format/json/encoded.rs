@@ -134,7 +134,7 @@ impl ValueReader {
                 Err(_) => return column.append_text(text, rules),
             },
             Kind::Bytes(bytes) if has_latin1_bytes => {
-                match text.chars().map(u8::try_from).collect::<Result<SmallVec<[u8; 256]>, _>>() {
+                match text.chars().map(u8::try_from).collect::<Result<SmallVec<u8, 256>, _>>() {
                     Ok(value) => bytes.append_value(value),
                     Err(_) => return column.invalid_value(ValueError::TypeMismatch, text),
                 }

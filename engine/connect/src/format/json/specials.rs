@@ -15,7 +15,7 @@ impl ByteSet for Specials {
     const HAS_CONTROLS: bool = true;
 
     fn bytes(self) -> [u8; 2] {
-        [b'"', b'\\']
+        *b"\"\\"
     }
 }
 

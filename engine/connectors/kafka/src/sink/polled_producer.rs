@@ -1,6 +1,6 @@
 //! A producer with a thread that serves its delivery reports.
 //!
-//! rdkafka's `ThreadedProducer` spins through the last millisecond of each poll, which takes 1 % of a CPU while it is idle.
+//! rdkafka's `ThreadedProducer` wakes up ten times a second while it is idle, and takes up to 100 ms to drop.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -367,7 +367,7 @@ impl<'b> World<'b> {
         let proxy = Proxy::changing(broker.port, move |response| {
             for (known, count) in known.iter().zip(&*counts) {
                 if let Some(at) = find(response, b"127.0.0.1").and(find(response, known))
-                    && count.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok()
+                    && count.try_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok()
                 {
                     response[at + 1] = UNKNOWN_TOPIC;
                 }

@@ -62,7 +62,7 @@ struct Head {
     transaction: Transaction,
     weight: i64,
     /// The cells that an update didn't change and the server didn't send.
-    unchanged: SmallVec<[usize; 4]>,
+    unchanged: SmallVec<usize, 4>,
     /// Whether it is an upsert of a key that exists, which leaves the checksum as it is.
     replaces: bool,
 }
@@ -269,7 +269,7 @@ impl Log {
         }
 
         // Adds a tuple's cells to `row`, and returns those that are unknown.
-        let select = |tuple: &Option<Tuple<'a>>, row: &mut Row<'a>| -> PgResult<SmallVec<[usize; 4]>> {
+        let select = |tuple: &Option<Tuple<'a>>, row: &mut Row<'a>| -> PgResult<SmallVec<usize, 4>> {
             let mut unknown = SmallVec::new();
             let Some(tuple) = tuple.as_deref() else { return Ok(unknown) };
 

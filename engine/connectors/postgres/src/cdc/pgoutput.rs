@@ -9,7 +9,7 @@ use crate::message::{Body, Cell};
 const EPOCH_US: i64 = 946_684_800_000_000;
 
 /// The values of a row; `None`: a long one that an update didn't change, and which wasn't sent.
-pub type Tuple<'a> = SmallVec<[Option<Cell<'a>>; 32]>;
+pub type Tuple<'a> = SmallVec<Option<Cell<'a>>, 32>;
 
 #[derive(Clone, Copy)]
 pub struct Transaction {
@@ -132,7 +132,7 @@ fn read_tuple<'a>(body: &mut Body<'a>, tuple: &mut Tuple<'a>) -> PgResult<()> {
 pub fn status(received: u64, flushed: u64, wants_answer: bool) -> Vec<u8> {
     let now_us = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| (since.as_micros() as u64).saturating_sub(EPOCH_US as u64));
     let numbers = [received, flushed, flushed, now_us].into_iter().flat_map(u64::to_be_bytes);
-    [b'r'].into_iter().chain(numbers).chain([u8::from(wants_answer)]).collect()
+    std::iter::once(b'r').chain(numbers).chain([u8::from(wants_answer)]).collect()
 }
 
 #[cfg(test)]

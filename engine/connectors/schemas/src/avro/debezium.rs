@@ -66,7 +66,7 @@ fn unwrapped<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<(&'a T
 }
 
 /// The fields of a record; empty for other types.
-fn split_fields<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<SmallVec<[RawField<'a>; 16]>> {
+fn split_fields<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<SmallVec<RawField<'a>, 16>> {
     let mut raw_fields = SmallVec::new();
     if let (Type::Record { fields, .. }, mut input) = unwrapped(types, id, bytes)? {
         for field in fields {

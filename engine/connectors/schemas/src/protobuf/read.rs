@@ -226,7 +226,7 @@ impl Shape {
             (Self::Map(entry), Kind::Map { keys, values, offsets, validity, .. }, _) => {
                 // Sorted, since writers guarantee no order and equal maps must be equal values; for a duplicate key the last
                 // entry wins.
-                let mut order = SmallVec::<[_; 16]>::new();
+                let mut order = SmallVec::<_, 16>::new();
                 for (at, one) in found.iter().enumerate() {
                     entry.scan(record, std::slice::from_ref(one))?;
                     let key = entry.slots[0].found.last().map(|key| (&record[key.bytes.clone()], key.number));
@@ -295,7 +295,7 @@ impl RowReader for AnyMessage {
             return damaged("invalid message index");
         }
 
-        let path = (0..depth).map(|_| input.long().map(|at| at as usize)).collect::<Decode<SmallVec<[usize; 4]>>>()?;
+        let path = (0..depth).map(|_| input.long().map(|at| at as usize)).collect::<Decode<SmallVec<usize, 4>>>()?;
         if let Some(message) = self.known.get_mut(&path[..]) {
             return message.read(input.rest, fields, weights);
         }

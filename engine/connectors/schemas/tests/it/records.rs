@@ -156,7 +156,7 @@ fn no_record_is_given_up_for_a_fault_of_the_registry() {
 #[test]
 fn https_with_a_certificate_and_a_token() {
     let [ours, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tiderace_tls::provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(other.cert.der().clone()).unwrap();
 

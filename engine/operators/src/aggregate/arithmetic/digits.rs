@@ -228,8 +228,8 @@ impl Digits {
         let [first, count, rest @ ..] = from else { return (read, &[]) };
         read.is_empty = *count == 0;
         let (digits, rest) = rest.split_at((4 * usize::from(*count)).min(rest.len()));
-        for (digit, bytes) in read.digits.iter_mut().skip(usize::from(*first)).zip(digits.chunks_exact(4)) {
-            *digit = i32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]).into();
+        for (digit, bytes) in read.digits.iter_mut().skip(usize::from(*first)).zip(digits.as_chunks::<4>().0) {
+            *digit = i32::from_le_bytes(*bytes).into();
         }
         (read, rest)
     }

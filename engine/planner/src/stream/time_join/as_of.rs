@@ -392,7 +392,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
                 time += &format!(" (holds the watermark back by {})", length(plan.delay_us()));
             }
             // No watermark can wait for a row that looks ahead without a limit.
-            let roles = roles_behind(&sides.streams[0], Some(left).filter(|_| direction == Direction::Backward), false);
+            let roles = roles_behind(&sides.streams[0], (direction == Direction::Backward).then_some(left), false);
             (info.time(time).state("rows of both sides until both watermarks have passed them", bound), roles)
         }
         None => (

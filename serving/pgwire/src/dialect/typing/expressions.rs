@@ -157,7 +157,7 @@ impl Typing<'_> {
         let (first, rest) = kinds.split_at(usize::from(case.expr.is_some()));
         let (tests, results): (Vec<_>, Vec<_>) =
             case.when_then_expr.iter_mut().map(|(test, result)| (&mut **test, &mut **result)).unzip();
-        let of_tests = Vec::from_iter(first.iter().copied().chain(rest.chunks_exact(2).map(|pair| pair[0])));
+        let of_tests = Vec::from_iter(first.iter().copied().chain(rest.as_chunks::<2>().0.iter().map(|pair| pair[0])));
         self.compare(case.expr.as_deref_mut().into_iter().chain(tests), &of_tests);
         let of_results = Vec::from_iter(rest.chunks(2).filter_map(|pair| pair.last().copied()));
         self.unify(results.into_iter().chain(case.else_expr.as_deref_mut()), &of_results).settled()
