@@ -16,6 +16,7 @@ pub(crate) mod edit;
 pub(crate) mod late_start;
 pub(crate) mod loading;
 pub(crate) mod migrate;
+mod moves;
 pub(crate) mod redistribution;
 pub(crate) mod reshape;
 mod row_format;
@@ -35,6 +36,8 @@ pub use consistency::Consistency;
 pub use edit::{ColumnMap, Fit, InputEdit};
 pub use migrate::StoredState;
 pub(crate) use migrate::stateful;
+#[doc(hidden)]
+pub use moves::move_tables;
 pub use redistribution::{Redistribution, StatePart, copy_table, hash_of_prefix};
 pub use row_format::RowFormat;
 pub(crate) use row_format::{Dictionary, NULL_VALUE, Number};

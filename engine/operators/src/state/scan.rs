@@ -76,7 +76,8 @@ pub(crate) fn scan_point(
     Ok(())
 }
 
-/// Calls `visit` with all records of an ordered table, ascending, a slice at a time. It must not change that table.
+/// Calls `visit` with all records of an ordered table, ascending, a slice at a time. It may remove that slice from the table,
+/// but must not change it otherwise.
 pub(crate) fn scan_ordered(
     shard: &mut Shard,
     table: TableId,

@@ -2,7 +2,7 @@
 //! of the node's position and table IDs in this build's plan.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use tiderace_storage::{Shard, TableId};
@@ -12,11 +12,9 @@ use super::manifest::fingerprint;
 use super::{Layout, NodeState};
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, Role};
-use crate::operators::{PORT_MAIN, SLICE_ROWS};
-use crate::state::{RowFormat, TableIds, TableSpec, make_room};
+use crate::operators::PORT_MAIN;
+use crate::state::{RowFormat, TableIds, TableSpec, move_tables};
 
-/// IDs from here up belong to no node. A table is parked there while another still occupies its new ID.
-const SPARE_IDS: u64 = 1 << 62;
 /// Begins the uid of a sink.
 const SINK_PREFIX: &str = "sink ";
 
@@ -153,7 +151,7 @@ impl Catalog {
             }
         }
 
-        renumber(shard, moves)?;
+        move_tables(shard, moves)?;
         Ok(saved)
     }
 
@@ -171,7 +169,7 @@ impl Catalog {
             shard.drop_table(table);
         }
 
-        renumber(shard, moves)
+        move_tables(shard, moves)
     }
 
     /// The ID of each table that the stored node `old` has in `shard`, with its ID as a table of node `at`.
@@ -319,41 +317,4 @@ fn within(present: &BTreeSet<u64>, ids: &Range<u64>) -> impl Iterator<Item = u64
 fn mismatch(message: &str) -> Diagnostic {
     Diagnostic::new(Code::CheckpointMismatch, message)
         .hint("resume with the original hints (STATE_TTL, LOOKUP, BROADCAST), 'consistency' and version of Tiderace. A new checkpoint directory starts the job without its state")
-}
-
-fn renumber(shard: &mut Shard, mut moves: Vec<(TableId, TableId)>) -> Result<()> {
-    moves.retain(|(from, to)| from != to);
-    for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {
-        move_table(shard, *from, TableId(spare))?;
-    }
-    (SPARE_IDS..).zip(&moves).try_for_each(|(spare, (_, to))| move_table(shard, TableId(spare), *to))
-}
-
-/// Copies a table and drops it, so that the next checkpoint sees both as changes. Temporarily doubles the table's memory.
-fn move_table(shard: &mut Shard, from: TableId, to: TableId) -> Result<()> {
-    let mut cursor = Some(0);
-    while let Some(at) = cursor {
-        let table = shard.point(from, 0);
-        let mut records = Vec::new();
-        cursor = table.scan(at, SLICE_ROWS, &mut records);
-        let width = table.value_width();
-        let copies: Vec<_> = records.iter().map(|r| (table.hash(*r), table.key(*r).to_vec(), table.value(*r).to_vec())).collect();
-        for (hash, key, value) in copies {
-            shard.point(to, width).put(hash, &key, &value);
-        }
-        make_room(shard)?;
-    }
-
-    let first = |shard: &mut Shard| {
-        shard.ordered(from).range(Bound::Unbounded, Bound::Unbounded).next().map(|(key, value)| (key.to_vec(), value.to_vec()))
-    };
-    while let Some((key, value)) = first(shard) {
-        shard.ordered(from).remove(&key);
-        shard.ordered(to).put(&key, &value);
-        make_room(shard)?;
-    }
-
-    shard.drop_table(from);
-    while shard.reclaim(SLICE_ROWS) {}
-    Ok(())
 }
