@@ -136,6 +136,11 @@ impl StateKind {
         }
     }
 
+    /// Whether it always begins with a handle into the value table. An [exact](Self::exact_of) sum only may.
+    pub(crate) fn has_handle(&self) -> bool {
+        matches!(self, Self::Best { .. } | Self::SetValue { .. })
+    }
+
     /// Adds the state of one slot to that of another.
     pub(crate) fn merge_slot(&self, from: &[u8], into: &mut [u8], at: usize, values: &mut Values, table: &mut PointTable) {
         fn merge<const SQUARES: bool>(from: &[u8], into: &mut [u8], of: Numeric, values: &mut Values, table: &mut PointTable) {

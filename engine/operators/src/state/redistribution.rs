@@ -98,12 +98,7 @@ impl<'a> Redistribution<'a> {
 
         let width = from.point(table, 0).value_width();
         let mut copy = BulkCopy::new(from, table, self, width);
-        scan_point(from, table, |_, records| {
-            for (hash, key, value) in records.iter() {
-                copy.push(self.owner(hash), hash, key, value);
-            }
-            copy.flush(self, |_, _| Ok(table))
-        })
+        scan_point(from, table, |_, records| copy.deal(records, self, table))
     }
 
     /// Copies each record of an ordered table to the owner of the hash that `hash_of` finds in its key.

@@ -96,8 +96,17 @@ impl Aggregates {
     ) -> Result<Vec<Vec<u64>>> {
         let mapping = Mapping::identity(self);
         let mut mover = GroupMover::new(self, self, &mapping, None, saved)?;
-        mover.copy_groups(from, groups, to, |_, _| Ok(groups))?;
+        if self.refers_to_other_tables() {
+            mover.copy_groups(from, groups, to, |_, _| Ok(groups))?;
+        } else {
+            to.deal_point(from, groups)?;
+        }
         mover.finish(from, to)
+    }
+
+    /// Whether a slot may have the number of a set or of a long value, which is valid only on its own core.
+    fn refers_to_other_tables(&self) -> bool {
+        self.has_sets() || self.states.iter().any(|state| state.kind.has_handle() || state.kind.exact_of().is_some())
     }
 
     /// Rewrites the groups of the only table of `old`; `tables` are the old one and the new one. Returns the numbers to save.

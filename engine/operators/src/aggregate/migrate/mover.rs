@@ -158,7 +158,7 @@ impl<'m> GroupMover<'m> {
 
             let is_far = state.kind.exact_of().is_some() && far_handle(stored).is_some();
             counters.has_far |= is_far;
-            if is_far || matches!(state.kind, StateKind::Best { .. } | StateKind::SetValue { .. }) {
+            if is_far || state.kind.has_handle() {
                 let mut bytes =
                     Values::checked(from.point(old.values.table, 0), stored).ok_or_else(|| damaged("a value is missing"))?;
                 if let (Origin::Recoded(_, recode), false) = (origin, bytes.is_empty()) {
