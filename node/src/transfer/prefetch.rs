@@ -79,10 +79,14 @@ impl Transfer {
         Ok(())
     }
 
+    /// After the stop, the next deploy epoch takes over what there is. It would have to wait for a pass, and so would all other pods.
+    fn may_prefetch(&self) -> bool {
+        !self.host.is_asked_to_stop() && !self.host.has_ended()
+    }
+
     fn prefetch_all(&self) {
         let mut followed = None;
-        // The next deploy epoch takes over what there is.
-        while !self.host.is_asked_to_stop() {
+        while self.may_prefetch() {
             let mut wanted = lock(&self.prefetch.wanted);
             wanted.take_if(|(_, since)| since.elapsed() >= REQUEST_LIFETIME);
             let request = wanted.as_ref().map(|(request, _)| request.clone());
@@ -101,7 +105,7 @@ impl Transfer {
     /// Returns when `request` is no longer wanted.
     fn prefetch_for(&self, request: &PrefetchRequest) {
         let is_current = |(wanted, since): &(PrefetchRequest, Instant)| wanted == request && since.elapsed() < REQUEST_LIFETIME;
-        let is_wanted = || !self.host.is_asked_to_stop() && lock(&self.prefetch.wanted).as_ref().is_some_and(is_current);
+        let is_wanted = || self.may_prefetch() && lock(&self.prefetch.wanted).as_ref().is_some_and(is_current);
         let mut status = PrefetchStatus::new(request.clone());
         let mut sources = Vec::new();
         let mut passes = 0;
