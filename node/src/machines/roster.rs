@@ -128,7 +128,7 @@ impl Roster {
             }
             Some((other, Member { host, .. })) => {
                 let or_else = match (may_leave_out, own.restores) {
-                    (true, _) => ", or to stay away",
+                    (true, _) => self.alternative_to(*other, &absent, own.workers, pods),
                     (false, true) => ", as a start order with `restore` needs all workers",
                     (false, false) => "",
                 };
@@ -203,16 +203,30 @@ impl Roster {
         // Nobody has a copy of a worker that is being added.
         let candidates = self.members.range(..pods).filter(|(worker, _)| !(before..workers).contains(*worker));
         let absent = BTreeSet::from_iter(candidates.filter(is_absent).map(|(worker, _)| *worker));
-        let has_majority = |size: usize| {
-            2 * absent.range(..size).count() < size && is_quorum(size, (0..size).filter(|worker| !absent.contains(worker)))
-        };
-        [before, workers, pods].into_iter().all(has_majority).then_some(absent)
+        [before, workers, pods].into_iter().all(|size| has_majority(size, &absent)).then_some(absent)
+    }
+
+    /// Completes the wait for a worker that lacks the changed job, as that worker may be lost.
+    fn alternative_to(&self, worker: usize, absent: &BTreeSet<usize>, workers: usize, pods: usize) -> &'static str {
+        let before = self.checkpointed.map_or(0, |newest| newest.workers);
+        let absent = BTreeSet::from_iter(absent.iter().copied().chain([worker]));
+        if (before..workers).contains(&worker) {
+            ", as the change adds it"
+        } else if [before, workers, pods].into_iter().all(|size| has_majority(size, &absent)) {
+            ", or to stay away for `share-delay`"
+        } else {
+            ", as the others are no majority; if it is lost, take the change back and replace it first"
+        }
     }
 
     /// By ordinal, also of former workers. Two may have the same host, if one of them has moved or is lost.
     pub fn hosts(&self) -> Vec<String> {
         (0..).map_while(|worker| Some(self.members.get(&worker)?.host.clone())).collect()
     }
+}
+
+fn has_majority(size: usize, absent: &BTreeSet<usize>) -> bool {
+    2 * absent.range(..size).count() < size && is_quorum(size, (0..size).filter(|worker| !absent.contains(worker)))
 }
 
 #[cfg(test)]
@@ -324,6 +338,20 @@ mod tests {
         }
         assert!(roster.agree(&Own { restores: true, ..own(0, 3, "b") }, true).is_err());
         assert!(roster.agree(&own(0, 3, "b"), true).is_ok());
+    }
+
+    #[test]
+    fn a_change_says_whether_it_can_go_on_without_a_silent_host() {
+        let wait_with = |workers: usize| {
+            let mut roster = running(true).remove(1);
+            for at in [0, 2] {
+                roster.announce(&own(at, workers, "b"), BTreeSet::new());
+            }
+            roster.agree(&own(0, workers, "b"), true).unwrap_err()
+        };
+
+        assert!(wait_with(3).ends_with("or to stay away for `share-delay`"));
+        assert!(wait_with(2).ends_with("no majority; if it is lost, take the change back and replace it first"));
     }
 
     #[test]
