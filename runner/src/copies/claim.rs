@@ -14,6 +14,9 @@ use super::tree::{Digests, Kind, Layout, fingerprint};
 use super::upload::Upload;
 use crate::workers_text;
 
+/// A smaller fetch is reported only if it takes long. One that fails again and again would otherwise flood the log.
+const ANNOUNCED_BYTES_MIN: u64 = 1 << 20;
+
 /// How a claim treats this worker's own copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Own {
@@ -219,7 +222,7 @@ fn stage<'a>(link: &Link<'a>, source: usize, files: &FileSet, batch: &mut Batch)
     let label = format!("the state of worker {owner} from worker {source}:");
     let say = |text: &str| _ = copies.set_wait(owner, Some(text.to_owned()));
     let progress = Progress::new(&label, files.bytes(), &say);
-    if files.bytes() > 0 {
+    if files.bytes() >= ANNOUNCED_BYTES_MIN {
         progress.report();
     }
 

@@ -72,13 +72,13 @@ impl Copies {
                 Whereabouts::Home | Whereabouts::Standby => return Ok(()),
                 Whereabouts::Unrecorded if !self.is_asked_for => return Ok(()),
                 Whereabouts::HeldBy(holder) => {
-                    match copy_from(&Link { generation: self.standing(owner).promised, ..link }, holder, true) {
-                        Err(Trouble::Peer(_) | Trouble::Changed | Trouble::InUse | Trouble::Superseded) => {
-                            link.wait_for(format!("its checkpoint from worker {holder}"))?;
-                            continue;
-                        }
+                    let cause = match copy_from(&Link { generation: self.standing(owner).promised, ..link }, holder, true) {
+                        Err(Trouble::Peer(reason)) => format!(" ({reason})"),
+                        Err(Trouble::Changed | Trouble::InUse | Trouble::Superseded) => String::new(),
                         copied => return copied,
-                    }
+                    };
+                    link.wait_for(format!("its checkpoint from worker {holder}{cause}"))?;
+                    continue;
                 }
                 _ if is_optional && is_new_start => Own::LastResort,
                 Whereabouts::Forgotten if !self.has_unrecorded_state() => ask_for_consent(&link, recovery)?,
