@@ -139,9 +139,8 @@ impl Gossip {
         let mut sent: Option<Instant> = None;
 
         let mut seed_error = self.introduce(&mut clients)?;
-        let before = lock(&self.roster).members.get(&own.ordinal).map(|member| member.missed.clone());
 
-        let mut missed = Missed::new(self.share_delay, before.unwrap_or_default());
+        let mut missed = Missed::new(self.share_delay, lock(&self.roster).still_missed_by(own));
         loop {
             let state = *lock(&self.state);
             let mut roster = lock(&self.roster).clone();

@@ -96,6 +96,13 @@ impl Roster {
         }
     }
 
+    /// The workers that a restarted one goes on missing. One that its job file adds is new, even if it was lost before its removal.
+    pub fn still_missed_by(&self, own: &Own) -> BTreeSet<usize> {
+        let added = self.checkpointed.map_or(0, |newest| newest.workers)..own.workers;
+        let missed = self.members.get(&own.ordinal).into_iter().flat_map(|member| &member.missed);
+        missed.copied().filter(|worker| !added.contains(worker)).collect()
+    }
+
     /// The start in which a worker may run its job, or else what it waits for. The first worker that isn't absent proposes one when
     /// all others have its job, and, if it `may_rebalance`, when other workers are absent than before.
     pub fn agree(&mut self, own: &Own, may_rebalance: bool) -> Result<Agreement, String> {
@@ -411,6 +418,21 @@ mod tests {
         // One of two is no majority.
         checkpoint(&mut roster, true);
         assert_eq!(agree(&mut roster, 1, "c", &[1, 2]), (500, 2, vec![]));
+    }
+
+    #[test]
+    fn a_lost_host_that_was_removed_is_not_missed_once_it_is_added_again() {
+        let mut rosters = running(true);
+        assert_eq!(start(&mut rosters, &["a", "a", DOWN]), vec![Ok(200); 2]);
+        let roster = &mut rosters[0];
+        assert_eq!(roster.still_missed_by(&own(0, 3, "a")), [2].into());
+
+        for at in 0..2 {
+            roster.announce(&own(at, 2, "b"), [2].into());
+        }
+        roster.agree(&own(0, 2, "b"), true).unwrap();
+        checkpoint(roster, true);
+        assert_eq!(roster.still_missed_by(&own(0, 3, "c")), BTreeSet::new());
     }
 
     #[test]
