@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -834,12 +834,13 @@ impl Transport for FaultyPort {
 
 #[test]
 fn only_a_verified_file_from_a_copy_gets_its_name() {
+    static IS_CANCELLED: AtomicBool = AtomicBool::new(false);
     let cases: [(&str, fn(&mut Vec<u8>), fn(&Result<(), Trouble>) -> bool); 5] = [
         ("intact", |_| {}, Result::is_ok),
         ("short", |answer| _ = answer.pop(), |copied| matches!(copied, Err(Trouble::Changed))),
         ("longer", |answer| answer.push(0), |copied| matches!(copied, Err(Trouble::Changed))),
         ("a flipped bit", |answer| *answer.last_mut().unwrap() ^= 1, |copied| matches!(copied, Err(Trouble::Peer(_)))),
-        ("cancelled", |_| {}, |copied| matches!(copied, Err(Trouble::Cancelled))),
+        ("cancelled", |_| IS_CANCELLED.store(true, Ordering::Relaxed), |copied| matches!(copied, Err(Trouble::Cancelled))),
     ];
     for (name, fault, is_expected) in cases {
         let job = Job::new(3, 2);
@@ -850,7 +851,7 @@ fn only_a_verified_file_from_a_copy_gets_its_name() {
 
         let copies = job.copies(2);
         let transport = FaultyPort(Port(job.network.clone(), 2), fault);
-        let is_cancelled = || name == "cancelled" && copies.waiting_for().is_some();
+        let is_cancelled = || IS_CANCELLED.load(Ordering::Relaxed);
         let link = Link { copies: &copies, transport: &transport, owner: 0, generation: u64::MAX, is_cancelled: &is_cancelled };
         let copied = copy_from(&link, 0, false);
 
