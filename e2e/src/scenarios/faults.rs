@@ -51,8 +51,13 @@ pub async fn state_fills_a_small_pod(ns: Namespace) -> Result<()> {
     let environment = std::fs::read_to_string(format!("/proc/{process}/environ"))?;
     ensure!(environment.contains("MIMALLOC_ALLOW_THP=0"), "the allocator keeps its usual reserves");
 
-    let cause =
-        job.until("has failed", secs(180), |job| job.pointer("/status/restarts/lastReason").cloned().context("not yet")).await?;
+    // A busy kubelet may count a restart without saying how the container ended. The next failure then has the cause.
+    let cause = job
+        .until("has failed", secs(300), |job| {
+            let cause = job.pointer("/status/restarts/lastReason").filter(|cause| *cause != "its container terminated");
+            cause.cloned().context("not yet")
+        })
+        .await?;
     ensure!(cause.as_str().is_some_and(|cause| cause.contains("TR-2009") && cause.contains("holds")), "the cause is {cause}");
 
     Ok(())
