@@ -510,6 +510,25 @@ mod tests {
         assert!(variables(&traced).iter().any(|v| v["value"] == "k8s.namespace.name=shop,tiderace.deploy_epoch=7"));
     }
 
+    #[test]
+    fn no_rule_that_keeps_workers_apart_selects_a_check_pod() {
+        let team = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
+        for (key, value) in
+            [("app.kubernetes.io/instance", "orders"), ("app.kubernetes.io/component", "worker"), ("team", "shop")]
+        {
+            let rule = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {key: value}}});
+            let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [rule]}});
+            let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "template": {"spec": {"affinity": affinity}}}));
+            let plan = TemplateInput { labels: JobLabels::new(&team, "tiderace:1"), ..plan(&spec) };
+
+            let check = plan.check_pod(CheckSize::Small);
+            assert_eq!(plan.pod()["metadata"]["labels"][key], value);
+            assert_ne!(check["metadata"]["labels"][key], value);
+            assert_eq!(check["metadata"]["labels"]["app.kubernetes.io/name"], names::CHECK_NAME);
+            assert!(check["spec"]["affinity"]["podAntiAffinity"].is_null());
+        }
+    }
+
     fn scale() -> Scale<'static> {
         Scale { epoch: 7, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION }
     }

@@ -402,7 +402,7 @@ fn allow_beside_workers(template: &mut Value) {
     for rule in rules["requiredDuringSchedulingIgnoredDuringExecution"].as_array().into_iter().flatten() {
         let selector = &rule["labelSelector"];
         let tests = |key: &str| selector["matchExpressions"].as_array().into_iter().flatten().any(|test| test["key"] == key);
-        labels.retain(|key, _| selector["matchLabels"].get(key).is_none() && !tests(key));
+        labels.retain(|key, value| selector["matchLabels"].get(key) != Some(value) && !tests(key));
     }
 }
 
@@ -429,7 +429,6 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
             container[field] = worker[field].clone();
         }
     }
-    allow_beside_workers(&mut template);
 
     if let Some(pod) = template["spec"].as_object_mut() {
         for field in ["initContainers", "topologySpreadConstraints", "readinessGates", "resourceClaims", "resources", "hostname"]
@@ -475,6 +474,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         annotations.remove(SAFE_TO_EVICT_ANNOTATION);
     }
     plan.labels.put(&mut template["metadata"], true);
+    allow_beside_workers(&mut template);
     template
 }
 
