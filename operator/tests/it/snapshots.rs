@@ -345,6 +345,18 @@ async fn the_job_reports_snapshots_that_fail_or_are_overdue() {
 }
 
 #[tokio::test]
+async fn the_job_reports_a_missing_class_before_its_first_snapshot_is_due() {
+    let failing = |server: &ApiServer| condition(&server.get(JOBS, "orders").unwrap(), "SnapshotFailing");
+    let mut world = running().await;
+    world.change(json!({"snapshots": {"schedule": "0 3 1 1 *", "storageClassName": "withdrawn"}}));
+    world.until("a condition", |server| failing(server)["reason"] == "StorageClassMissing").await;
+    assert!(failing(&world.server)["message"].as_str().unwrap().contains("withdrawn (spec.snapshots.storageClassName)"));
+
+    world.change(json!({"snapshots": {"schedule": "0 3 1 1 *"}}));
+    world.until("it is cleared", |server| failing(server).is_null()).await;
+}
+
+#[tokio::test]
 async fn an_object_that_is_recreated_without_its_status_names_the_same_files_and_never_deletes_them() {
     let mut world = running().await;
     let backup = |world: &World, name: &str| {

@@ -133,12 +133,16 @@ impl Context {
         }
 
         let Some(class) = job.spec.storage.as_ref().and_then(|s| s.storage_class_name.as_ref()) else { return Ok(None) };
+        self.missing_class(class, "spec.storage.storageClassName").await
+    }
+
+    /// Says so if the StorageClass in `field` of the manifest doesn't exist.
+    pub(crate) async fn missing_class(&self, class: &str, field: &str) -> Result<Option<Reason>, kube::Error> {
         match Api::<StorageClass>::all(self.client.clone()).get_metadata_opt(class).await {
             Ok(Some(_)) => Ok(None),
             Ok(None) => {
-                let text = format!(
-                    "StorageClass {class} (spec.storage.storageClassName) not found: `kubectl get storageclass` lists the available ones"
-                );
+                let text =
+                    format!("StorageClass {class} ({field}) not found: `kubectl get storageclass` lists the available ones");
                 Ok(Some(Reason::new("StorageClassMissing", text)))
             }
             // A namespace-scoped operator can't read cluster-scoped objects; the pod's events then reveal the problem.

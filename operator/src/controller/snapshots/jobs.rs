@@ -80,6 +80,11 @@ pub(crate) async fn facts(
     let snapshots = if wanted.copies || wanted.health { object::list(context, job).await? } else { Vec::new() };
     if wanted.health {
         facts.health = health(job, status, &snapshots, context.now());
+        if let Some(class) = job.spec.snapshots.as_ref().and_then(|settings| settings.storage_class_name.as_ref())
+            && let Some(missing) = context.missing_class(class, "spec.snapshots.storageClassName").await?
+        {
+            facts.health.problem = Some(missing);
+        }
     }
 
     if wanted.copies {
