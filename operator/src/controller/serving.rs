@@ -115,7 +115,7 @@ impl Context {
         let mut changes = ServingChanges { status: status.serving.clone(), ..ServingChanges::default() };
         let is_relevant = job.deleted_at.is_none() && (job.spec.serving.is_some() || status.serving.is_some());
         let Some(ca) = ca.filter(|_| is_relevant) else { return Ok(changes) };
-        let input = self.render_input(job, &job.spec, "", "", self.current_image(job, status));
+        let input = self.settings_input(job, status);
         self.observe_roles(job, &input, ca, &mut changes).await?;
 
         let is_issued = job.spec.serving.as_ref().is_some_and(|serving| serving.tls.is_none());

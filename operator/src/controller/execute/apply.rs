@@ -24,9 +24,7 @@ impl Context {
         observation: &Observation,
         status: &StreamingJobStatus,
     ) -> Result<(), ExecuteError> {
-        let statements = observation.statements.clone().unwrap_or_default();
-        let revision = observation.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
-        let input = self.render_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
+        let input = self.settings_input(job, status);
         self.apply_certificates(&input, observation).await?;
 
         for object in input.settings_with_marker(&job.spec, status) {
@@ -46,8 +44,10 @@ impl Context {
         }
 
         self.drop_unwanted(job, &input).await?;
-        if status.deployed.as_ref().is_some_and(|d| d.revision == revision) {
-            self.store_revision(job, &input).await?;
+        if let (Some(statements), Some(revision)) = (&observation.statements, &observation.revision)
+            && status.deployed.as_ref().is_some_and(|deployed| deployed.revision == *revision)
+        {
+            self.store_revision(job, &TemplateInput { statements, revision, ..input }).await?;
         }
 
         self.add_second_owner(job).await

@@ -81,11 +81,11 @@ impl Context {
         &self,
         job: &Job,
         status: &StreamingJobStatus,
-        statements: &str,
+        statements: Option<&str>,
         relabels: &mut Vec<Relabel>,
     ) -> Result<(bool, Option<Reason>), kube::Error> {
-        let revision = revision(job, status, statements);
-        let input = self.render_input(job, &job.spec, statements, &revision, self.current_image(job, status));
+        let revision = statements.map(|statements| revision(job, status, statements));
+        let input = self.settings_input(job, status);
         let wanted = input.settings_with_marker(&job.spec, status);
 
         // Read again only when a watch has reported a change: a starting job has one pass per second.
@@ -168,7 +168,7 @@ impl Context {
             }
         }
 
-        if status.deployed.as_ref().is_some_and(|deployed| deployed.revision == revision) {
+        if let Some(revision) = revision.filter(|revision| status.deployed.as_ref().is_some_and(|d| d.revision == *revision)) {
             let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
             match maps.get_metadata_opt(&revision).await? {
                 Some(map) => relabels.extend(relabel("v1", "ConfigMap", &map.metadata, input.labels)),

@@ -473,9 +473,14 @@ impl Context {
         if status.observed_generation != Some(job.generation) {
             self.cache.passes.try_again(&job.uid);
         }
-        let Some(text) = statements.filter(|_| job.deleted_at.is_none()) else { return Ok(true) };
 
-        let (settings_current, foreign) = self.settings_are_current(job, status, text, &mut found.relabels).await?;
+        // A job that runs needs its Services, budget and certificates also while its statements are missing.
+        let has_settings = statements.is_some() || status.deployed.is_some();
+        if !has_settings || job.deleted_at.is_some() {
+            return Ok(true);
+        }
+
+        let (settings_current, foreign) = self.settings_are_current(job, status, statements, &mut found.relabels).await?;
         found.add_foreign(foreign);
         found.relabels.retain(|relabel| !self.cache.passes.is_refused(&job.uid, &relabel.about()));
 
@@ -737,6 +742,11 @@ impl Context {
             pod_monitor_labels: &self.options.pod_monitor_labels,
             architecture: self.worker_architecture.as_deref(),
         }
+    }
+
+    /// The input for the objects that depend on neither the job's statements nor its revision.
+    pub(crate) fn settings_input<'a>(&'a self, job: &'a Job, status: &'a StreamingJobStatus) -> TemplateInput<'a> {
+        self.render_input(job, &job.spec, "", "", self.current_image(job, status))
     }
 
     /// Why the workers that would replace `running` couldn't start with the job's state, if that is known.
