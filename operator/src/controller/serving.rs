@@ -17,7 +17,7 @@ use crate::cluster::ownership::{foreign_metadata, is_owned_by};
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, Reason};
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
-use crate::controller::observe::{both, contents};
+use crate::controller::observe::{both, contents, readers};
 use crate::controller::render::TemplateInput;
 use crate::model::names::{self, RENDERED_ANNOTATION};
 use crate::workers::certificates::{self, CA_CERTIFICATE, CERTIFICATE, Contents, KEY};
@@ -38,6 +38,8 @@ pub(crate) struct ServingChanges {
     deletions: Vec<(String, String, ObjectMeta)>,
     /// The pods that mount the Secret beside the workers.
     pub readers: Vec<Pod>,
+    /// Those that a dead node never confirms the end of.
+    lost_readers: Vec<ObjectMeta>,
 }
 
 /// The user's Secrets that `serving` refers to.
@@ -127,7 +129,7 @@ impl Context {
         }
         self.observe_object(job, input.ingest_service(), job.spec.serving.is_some(), &mut changes).await?;
 
-        let ready_readers = self.observe_readers(job, &input, &mut changes).await?;
+        let ready_readers = self.observe_readers(job, status, &input, &mut changes).await?;
         if job.spec.serving.is_some() {
             let status = changes.status.insert(ServingStatus::default());
             status.host = names::sql_host(&job.name, &job.namespace);
@@ -178,6 +180,7 @@ impl Context {
     async fn observe_readers(
         &self,
         job: &Job,
+        status: &StreamingJobStatus,
         input: &TemplateInput<'_>,
         changes: &mut ServingChanges,
     ) -> Result<Option<u32>, kube::Error> {
@@ -198,6 +201,8 @@ impl Context {
             Vec::from_iter(names::reader_selector(&job.name).iter().map(|(key, value)| format!("{key}={value}"))).join(",");
         changes.readers =
             Api::namespaced(self.client.clone(), &job.namespace).list(&ListParams::default().labels(&selector)).await?.items;
+        changes.lost_readers = readers::lost(&changes.readers, self.now());
+        changes.warnings.extend(self.reader_problem(job, status, &changes.readers).await?);
         Ok(ready)
     }
 
@@ -247,6 +252,13 @@ impl Context {
             let name = metadata.name.as_deref().unwrap_or_default();
             let deleted = self.api(version, kind, &job.namespace).delete(name, &only(&uid_of(metadata))).await;
             gone(deleted.map(drop)).or_else(at(format!("deleting the {kind} {name}")))?;
+        }
+
+        let pods = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
+        for metadata in &changes.lost_readers {
+            let name = metadata.name.as_deref().unwrap_or_default();
+            let deleted = pods.delete(name, &only(&uid_of(metadata)).grace_period(0)).await;
+            gone(deleted.map(drop)).or_else(at(format!("deleting the pod {name}")))?;
         }
 
         Ok(())

@@ -271,3 +271,19 @@ async fn a_job_that_would_lose_its_state_is_not_rescaled() {
     assert!(is_at(&world.server, 1, "Unsupported"), "{:#}", status(&world));
     assert_eq!(events(&world, "ScalingLimited").len(), 1);
 }
+
+#[tokio::test]
+async fn a_job_keeps_the_workers_that_its_copies_need_unless_min_replicas_allows_fewer() {
+    let mut world = new_world();
+    let storage = json!({"size": "1Gi", "retention": "Delete", "copies": 2});
+    set_work(&world, 10);
+    world.change(json!({"autoscale": {"maxReplicas": 4, "windowSeconds": 20, "scaleDownDelaySeconds": 20}}));
+    start(&mut world, json!({"storage": storage})).await;
+    until_at(&mut world, 3, "Underused").await;
+    world.passes(100).await;
+    assert!(is_at(&world.server, 3, "Underused") && rescales(&world).is_empty(), "{:#}", autoscale(&world.server));
+
+    world.change(bounds(2, 4));
+    until_at(&mut world, 2, "Underused").await;
+    assert_eq!(condition(&job(&world.server), "FailoverAtRisk")["reason"], "TooFewWorkers");
+}

@@ -32,12 +32,13 @@ fn put_node(server: &ApiServer, ordinal: u32, ready: &str, taint: Option<&str>) 
     server.apply("nodes", json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}));
 }
 
-/// A running job with two copies. Each worker has a node, and a volume on that node's disk.
+/// A running job with two copies. Each worker has a node, and a volume on that node's disk. One more node is free.
 async fn on_local_disks(workers: u32) -> World {
     let mut spec = copies(2);
     spec["replicas"] = json!(workers);
 
     let mut world = running(spec).await;
+    put_node(&world.server, workers, "True", None);
     for n in 0..workers {
         let server = &world.server;
         let node = format!("node-{n}");
@@ -277,4 +278,113 @@ async fn a_node_with_half_of_the_workers_is_warned_of() {
     assert_eq!(condition(&job(&world.server), "Warning"), Value::Null);
     edit(&world.server, "pods", "orders-2", |pod| pod["spec"]["nodeName"] = json!("node-0"));
     assert!(until_reason(&mut world, "Warning", "WorkersShareNode").await.contains("2 of 3 workers are on the node node-0"));
+}
+
+#[tokio::test]
+async fn a_replacement_waits_for_a_node_of_its_own() {
+    let mut world = on_local_disks(3).await;
+    let claims = claim_uids(&world.server);
+    put_node(&world.server, 3, "True", Some("node.kubernetes.io/unschedulable"));
+    drain(&world.server, 1);
+    world.server.delete("nodes", "node-1");
+
+    let message = until_reason(&mut world, "Warning", "WaitingForNode").await;
+    assert!(message.contains("worker 1 needs a new volume"), "{message}");
+    world.advance(3600);
+    world.passes(10).await;
+    assert_eq!(
+        (claim_uids(&world.server), &condition(&job(&world.server), "Running")["status"]),
+        (claims.clone(), &json!("True"))
+    );
+
+    put_node(&world.server, 4, "True", None);
+    world.until("a new claim", |server| claim_uids(server)[1].is_string() && claim_uids(server) != claims).await;
+    world.server.state().workers.no_room = false;
+    until_whole(&mut world).await;
+    assert_eq!((changed(&claims, &claim_uids(&world.server)), lineage(&world)), (vec![1], 1));
+}
+
+#[tokio::test]
+async fn a_replacement_does_not_wait_if_workers_share_a_node_already_or_if_it_fits_nowhere() {
+    let share = |server: &ApiServer| edit(server, "pods", "orders-2", |pod| pod["spec"]["nodeName"] = json!("node-0"));
+    let fill = |server: &ApiServer| edit(server, "nodes", "node-0", |node| node["status"]["allocatable"] = json!({"cpu": "1"}));
+    for prepare in [share, fill] {
+        let mut world = on_local_disks(3).await;
+        let claims = claim_uids(&world.server);
+        prepare(&world.server);
+        drain(&world.server, 1);
+        put_node(&world.server, 2, "True", Some("node.kubernetes.io/unschedulable"));
+        for node in ["node-1", "node-3"] {
+            world.server.delete("nodes", node);
+        }
+
+        world.passes(10).await;
+        assert_eq!(changed(&claims, &claim_uids(&world.server)), [1]);
+    }
+}
+
+#[tokio::test]
+async fn a_worker_that_shares_a_node_moves_once_to_a_new_one_that_can_attach_its_volume() {
+    let crowd = |server: &ApiServer| edit(server, "pods", "orders-2", |pod| pod["spec"]["nodeName"] = json!("node-0"));
+    let mut world = on_local_disks(3).await;
+    for node in ["node-2", "node-3"] {
+        world.server.delete("nodes", node);
+    }
+    crowd(&world.server);
+    let pods = pod_uids(&world.server);
+    let claims = claim_uids(&world.server);
+
+    put_node(&world.server, 4, "True", None);
+    world.passes(5).await;
+    assert_eq!(pod_uids(&world.server), pods, "its volume is local");
+
+    world.server.state().workers.lacks_copies = true;
+    edit(&world.server, "persistentvolumes", "node-2", |volume| volume["spec"] = json!({}));
+    world.passes(5).await;
+    assert_eq!(pod_uids(&world.server), pods, "its standby has no copy");
+
+    world.server.state().workers.lacks_copies = false;
+    world.passes(10).await;
+    until_whole(&mut world).await;
+    assert_eq!((changed(&pods, &pod_uids(&world.server)), claim_uids(&world.server)), (vec![2], claims));
+
+    // The scheduler has put it back.
+    crowd(&world.server);
+    world.passes(10).await;
+    assert_eq!((events(&world, "WorkerMoved").len(), lineage(&world)), (1, 1));
+}
+
+#[tokio::test]
+async fn a_hint_names_a_claim_only_if_the_remaining_workers_have_all_state() {
+    // Worker 0 is the standby of both others, and worker 1 that of worker 0.
+    for (lost, is_advised) in [([1, 2], true), ([0, 1], false)] {
+        let mut world = on_local_disks(3).await;
+        for ordinal in lost {
+            drain(&world.server, ordinal);
+        }
+
+        let message = until_reason(&mut world, "WorkerMissing", "WaitingForWorker").await;
+        assert_eq!(["delete the claim", "resumeFromCopies"].map(|words| message.contains(words)), [is_advised; 2], "{message}");
+    }
+
+    // Of four workers, 0 and 1 have each other's state, which must outlast the replacement of worker 2.
+    let mut world = on_local_disks(4).await;
+    edit(&world.server, JOBS, "orders", |job| job["status"]["workers"]["members"][2]["standbys"] = json!([3]));
+    for ordinal in [0, 1, 2] {
+        drain(&world.server, ordinal);
+    }
+    let message = until_reason(&mut world, "WorkerMissing", "WaitingForWorker").await;
+    assert!(!message.contains("delete the claim"), "{message}");
+}
+
+#[tokio::test]
+async fn a_job_says_that_it_has_too_few_workers_for_a_failover() {
+    let mut world = running(copies(2)).await;
+    assert!(until_reason(&mut world, "FailoverAtRisk", "TooFewWorkers").await.contains("only one copy"));
+
+    apply(&mut world, json!({"replicas": 2})).await;
+    assert!(until_reason(&mut world, "FailoverAtRisk", "TooFewWorkers").await.contains("set spec.replicas to at least 3"));
+
+    apply(&mut world, json!({"replicas": 3})).await;
+    assert_eq!(condition(&job(&world.server), "FailoverAtRisk"), Value::Null);
 }

@@ -115,3 +115,18 @@ async fn a_worker_that_fills_its_node_can_be_changed() {
     world.server.state().workers.no_room = false;
     world.until_ready("Running").await;
 }
+
+#[tokio::test]
+async fn a_pod_that_a_rescale_has_just_added_takes_no_room_from_itself() {
+    let mut spec = three();
+    spec["resources"] = json!({"cpu": 2});
+    let mut world = on_nodes(spec).await;
+    put_node(&world.server, "node-3", 2);
+
+    // Without labels it is missing from the job's pods, like one that was created after they were listed.
+    let spec = json!({"nodeName": "node-3", "containers": [{"name": "worker", "resources": {"requests": {"cpu": "2"}}}]});
+    world.server.apply("pods", json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "orders-3"}, "spec": spec}));
+    world.change(json!({"replicas": 4}));
+    world.passes(10).await;
+    assert_eq!(crate::upgrades::events(&world, "PodUnschedulable"), [] as [Value; 0]);
+}

@@ -8,6 +8,7 @@ use tiderace_operator::rbac;
 use crate::JOBS;
 use crate::api_server::{ApiServer, NAMESPACE};
 use crate::operator::{Cluster, World, condition, new_job};
+use crate::pods::until_reason;
 
 fn set_secret(server: &ApiServer, name: &str, data: Value) {
     server.apply("secrets", json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}));
@@ -172,4 +173,84 @@ async fn readers_come_and_go_without_the_workers_and_outlast_an_edit() {
     world.passes(6).await;
     assert!(readers().iter().all(Option::is_none) && !mounted(&server, "roles.json").contains("tiderace.reader"));
     assert!(server.get(JOBS, "orders").unwrap()["status"]["serving"]["readerHost"].is_null());
+}
+
+/// A job that asks for one reader. Its pod, which no controller of these tests creates, has this status.
+async fn with_reader(status: Value) -> World {
+    let mut world = serving_world().await;
+    world.change(json!({"serving": {"replicas": 1}}));
+    world.passes(4).await;
+
+    let mut pod = world.server.get("statefulsets.apps", "orders-read").unwrap()["spec"]["template"].clone();
+    pod["apiVersion"] = json!("v1");
+    pod["kind"] = json!("Pod");
+    pod["metadata"]["name"] = json!("orders-read-0");
+    world.server.apply("pods", pod);
+
+    let key = ("pods".to_owned(), NAMESPACE.to_owned(), "orders-read-0".to_owned());
+    world.server.state().objects.get_mut(&key).unwrap()["status"] = status;
+    world
+}
+
+#[tokio::test]
+async fn a_reader_that_does_not_become_ready_is_named_with_its_cause() {
+    let unschedulable = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "Insufficient memory"}]});
+    let end = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
+    let killed = json!({"containerStatuses": [{"name": "reader", "image": "", "imageID": "", "ready": false, "lastState": end}]});
+
+    for (status, words) in
+        [(unschedulable, "Insufficient memory"), (killed, "OOMKilled"), (json!({}), "kubectl logs orders-read-0")]
+    {
+        let mut world = with_reader(status).await;
+        world.passes(2).await;
+        assert_eq!(message(&world, "Warning"), "null", "it gets time to start");
+
+        let warning = until_reason(&mut world, "Warning", "ReadersUnavailable").await;
+        assert!(warning.contains(words), "{warning}");
+        let series = |kind: &str| format!("job_readers{{job_name=\"orders\",job_namespace=\"{NAMESPACE}\",kind=\"{kind}\"}}");
+        let metrics = world.context.metrics.text().unwrap();
+        assert!(metrics.contains(&(series("desired") + " 1")) && metrics.contains(&(series("ready") + " 0")), "{metrics}");
+    }
+
+    let mut world = with_reader(json!({"conditions": [{"type": "Ready", "status": "True"}]})).await;
+    world.advance(600);
+    world.passes(2).await;
+    assert_eq!(message(&world, "Warning"), "null");
+}
+
+#[tokio::test]
+async fn a_reader_on_a_dead_node_is_deleted_by_force() {
+    let world = with_reader(json!({})).await;
+    let key = ("pods".to_owned(), NAMESPACE.to_owned(), "orders-read-0".to_owned());
+    let due = world.server.state().time(0);
+    world.server.state().objects.get_mut(&key).unwrap()["metadata"]["deletionTimestamp"] = json!(due);
+
+    world.pass().await.unwrap();
+    assert!(world.server.get("pods", "orders-read-0").is_some(), "its node gets time to confirm");
+    world.advance(30);
+    world.pass().await.unwrap();
+    assert_eq!(world.server.get("pods", "orders-read-0"), None);
+}
+
+#[tokio::test]
+async fn clients_follow_a_failover_while_the_statements_are_missing() {
+    let mut world = crate::upgrades::new_world();
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "team"}, "data": {"a.sql": "SET a = b;"}});
+    world.server.apply("configmaps", map);
+    let sql = json!({"inline": "SELECT 1", "include": [{"name": "team", "key": "a.sql"}]});
+    let storage = json!({"size": "1Gi", "copies": 2});
+    crate::upgrades::start(&mut world, json!({"sql": sql, "replicas": 3, "storage": storage, "serving": {}})).await;
+
+    world.server.delete("configmaps", "team");
+    until_reason(&mut world, "Ready", "ConfigMapMissing").await;
+    world.server.state().workers.cut_off("orders-0");
+    let selected = |server: &ApiServer| {
+        server.get("services", "orders-sql").unwrap()["spec"]["selector"]["statefulset.kubernetes.io/pod-name"].clone()
+    };
+    world.until("the Service selects the survivor", |server| selected(server) == "orders-1").await;
+
+    let certificate = secret(&world.server, "orders-worker-tls");
+    world.advance(70 * 86_400);
+    world.passes(3).await;
+    assert_ne!(secret(&world.server, "orders-worker-tls"), certificate);
 }

@@ -25,7 +25,7 @@ pub(super) fn advise(policy: &Policy, load: &Load) -> Advice {
     };
 
     let mut advice = Advice::default();
-    advice.replicas = policy.bound(replicas);
+    advice.replicas = policy.bound(replicas.max(policy.replicas_for_copies));
     advice.reason = why.name();
     advice.message = message;
     advice

@@ -47,7 +47,9 @@ pub(crate) fn size(spec: &StreamingJobSpec, status: &StreamingJobStatus) -> u32 
     if spec.autoscale.is_none() {
         return spec.replicas;
     }
-    Policy::of(spec).bound(chosen_size(status).unwrap_or(spec.replicas))
+
+    let policy = Policy::of(spec);
+    policy.bound(chosen_size(status).unwrap_or(spec.replicas.max(policy.replicas_for_copies)))
 }
 
 /// The size that a job was last given; `None` until it has run.

@@ -5,6 +5,7 @@ use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
 use tiderace_crds::v1alpha1::{Autoscale, StreamingJobSpec};
 
 use super::load::Load;
+use crate::controller::decide::FAILOVER_WORKERS_MIN;
 use crate::model::names;
 
 const TARGET_PERCENT: u32 = 70;
@@ -23,6 +24,9 @@ const INTERVALS: i32 = 4;
 pub(crate) struct Policy {
     pub replicas_min: u32,
     pub replicas_max: u32,
+    /// The size that keeps the job's copies and its failover, unless `minReplicas` says otherwise. It is no bound: a job that an
+    /// earlier operator has shrunk further is not restarted for it.
+    pub replicas_for_copies: u32,
     /// The share of its time that the busiest core should work.
     pub target: f64,
     pub lag_seconds_max: f64,
@@ -37,15 +41,18 @@ pub(crate) struct Policy {
 impl Policy {
     pub fn of(spec: &StreamingJobSpec) -> Self {
         let autoscale = spec.autoscale.clone().unwrap_or_else(|| Autoscale::new(possible_replicas(spec)));
+        let copies = spec.storage.as_ref().and_then(|storage| storage.copies).unwrap_or(1);
+        let follows_copies = copies > 1 && autoscale.min_replicas.is_none();
         Self {
             replicas_min: autoscale.min_replicas.unwrap_or(1),
             replicas_max: autoscale.max_replicas,
+            replicas_for_copies: if follows_copies { copies.max(FAILOVER_WORKERS_MIN) } else { 1 },
             target: f64::from(autoscale.target_utilization_percent.unwrap_or(TARGET_PERCENT)) / 100.0,
             lag_seconds_max: autoscale.max_lag_seconds.unwrap_or(LAG_SECONDS).into(),
             window: SignedDuration::from_secs(autoscale.window_seconds.unwrap_or(WINDOW_SECONDS).into()),
             scale_down_delay_seconds: autoscale.scale_down_delay_seconds,
             volume_bytes: spec.storage.as_ref().map_or(0, |storage| storage.size.bytes()),
-            copies: spec.storage.as_ref().and_then(|storage| storage.copies).map_or(1, u64::from),
+            copies: copies.into(),
             has_bucket: false,
         }
     }

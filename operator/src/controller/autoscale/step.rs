@@ -153,6 +153,7 @@ impl AutoscaleStep<'_> {
         let current = self.load.workers;
         let floors = [
             (self.policy.replicas_min, "the job has minReplicas workers"),
+            (self.policy.replicas_for_copies, "storage.copies needs all workers, unless minReplicas allows fewer"),
             (self.size_for_state(), "its state needs the memory of all workers"),
             (self.size_for_input(), "fewer workers could not read the input at this rate"),
         ];

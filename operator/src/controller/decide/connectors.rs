@@ -5,6 +5,7 @@ use tiderace_crds::FAILOVER_AT_RISK;
 use tiderace_crds::admin::{Notice, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::{Operation, Step};
 
+use super::placement::TOO_FEW_WORKERS;
 use super::{Action, Event, Pass, Reason, Worker, after};
 use crate::model::conditions::{Wanted, find};
 
@@ -29,7 +30,8 @@ impl Pass<'_> {
             let notices = self.reported.iter().flat_map(|reported| &reported.notices).filter(|notice| notice.condition == kind);
             let mut message = notices.map(|notice| notice.message.as_str()).collect::<Vec<_>>().join("; ");
             if message.is_empty() {
-                message.clone_from(&find(&self.before.conditions, kind).filter(|_| stays)?.message);
+                let before = find(&self.before.conditions, kind).filter(|before| stays && before.reason != TOO_FEW_WORKERS);
+                message.clone_from(&before?.message);
             }
             Some(Wanted { kind, status: "True", reason, message })
         })

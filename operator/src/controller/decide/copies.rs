@@ -1,13 +1,11 @@
 //! Jobs whose workers keep copies of each other's state: what the status says about them, and the replacement of a worker whose
 //! node or volume is lost.
 
-use std::collections::BTreeMap;
-
 pub(crate) use tiderace_crds::UNDER_REPLICATED;
 use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_crds::v1alpha1::{Discarded, WorkersStatus};
 
-use super::{Event, Pass, PodFacts, REQUEUE_MS, Reason, StateAction};
+use super::{Event, Pass, PodFacts, REQUEUE_MS, StateAction};
 use crate::model::conditions::{Wanted, find};
 use crate::model::names;
 
@@ -96,30 +94,26 @@ impl Pass<'_> {
         Some(condition)
     }
 
-    /// Warns of a node whose loss the job would not survive, although it keeps copies.
-    pub(super) fn crowded_node(&self) -> Option<Reason> {
-        let mut nodes = BTreeMap::<&str, u32>::new();
-        for node in self.pods().filter(|_| self.keeps_copies()).filter_map(|pod| pod.node.as_deref()) {
-            *nodes.entry(node).or_default() += 1;
-        }
-
-        let count = self.count();
-        let (node, pods) = nodes.into_iter().find(|(_, pods)| *pods > 1 && pods * 2 >= count)?;
-        let message = format!(
-            "{pods} of {count} workers are on the node {node}, so the job would stop with it: add nodes, then delete the volume claim \
-             and the pod of one of them"
-        );
-        Some(Reason::new("WorkersShareNode", message))
-    }
-
     /// What a user can do for a missing worker that nobody takes over from, as the end of a sentence.
+    ///
+    /// Its volume also holds copies for others, so nothing is advised unless the workers that are left have all state.
     pub(super) fn replacement_hint(&self, ordinal: u32) -> String {
-        let is_there = |standby: &&u32| self.reply(**standby).is_some();
-        let Some(standby) = self.standbys(ordinal).iter().find(is_there).filter(|_| !self.is_serving()) else {
+        let present_standby = |ordinal: u32| self.standbys(ordinal).iter().find(|standby| self.reply(**standby).is_some());
+        let missing = Vec::from_iter((0..self.count()).filter(|ordinal| self.reply(*ordinal).is_none()));
+        let has_all_state = missing.iter().all(|ordinal| present_standby(*ordinal).is_some());
+        let Some(standby) = present_standby(ordinal).filter(|_| has_all_state && !self.is_serving()) else {
             return String::new();
         };
+
         let claim = names::claim(&self.job.name, ordinal);
-        format!(" (worker {standby} has a copy of its state: if its volume is lost, delete the claim {claim} and the pod)")
+        let consent = if missing.len() * 2 > self.count() as usize {
+            ". If most volumes are replaced, the job stops and names the value of spec.upgrade.resumeFromCopies that resumes it"
+        } else {
+            ""
+        };
+        format!(
+            " (worker {standby} has a copy of its state: if its volume is lost, delete the claim {claim} and the pod{consent})"
+        )
     }
 
     fn any_pod(&self, ordinal: u32) -> Option<&PodFacts> {

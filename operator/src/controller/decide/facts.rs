@@ -87,6 +87,8 @@ pub struct PodFacts {
     pub node: Option<String>,
     /// Why that node counts as lost for good. Looked up only while a survivor hosts its worker from a copy.
     pub lost_node: Option<String>,
+    /// A new node that it could have to itself. Looked up only while the job would stop with the node that it shares.
+    pub free_node: Option<String>,
 }
 
 impl PodFacts {

@@ -21,6 +21,7 @@ mod final_snapshot;
 mod finish;
 mod in_place;
 mod order;
+mod placement;
 mod replies;
 mod rescale;
 mod resumed;
@@ -56,6 +57,7 @@ pub(crate) use order::{
     accepted_image, allows_dropping, awaits_snapshot, has_checkpoint, pod_count, start_order, state_owner, upgrade_mode,
     wants_restore,
 };
+pub(crate) use placement::{FAILOVER_WORKERS_MIN, crowded_node, has_failover};
 pub(crate) use replies::{Replies, combine, hosts};
 pub(crate) use resumed::SNAPSHOT_FAILED;
 use verdict::Verdict;
@@ -184,6 +186,7 @@ impl Pass<'_> {
         }
 
         self.replace_lost_worker();
+        self.move_to_free_node();
         self.replace_absent_pods();
         self.tend_change();
         self.resize_volumes();
@@ -488,6 +491,8 @@ impl Pass<'_> {
             || !self.hosts.is_empty()
             || !ordered_absent(&self.status).is_empty()
             || self.awaits_copies()
+            || self.awaits_node()
+            || self.awaits_readers()
             || (self.has_several() && !self.is_serving())
             || !self.observed.warnings.is_empty();
         self.only_polls = !waits && self.requeue_ms == poll_ms;

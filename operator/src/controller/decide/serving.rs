@@ -29,6 +29,12 @@ impl Pass<'_> {
         }
     }
 
+    /// Whether some reader isn't ready. No watch reports when that has lasted too long.
+    pub(super) fn awaits_readers(&self) -> bool {
+        let wanted = self.job.spec.serving.as_ref().and_then(|serving| serving.replicas).unwrap_or(0);
+        self.status.serving.as_ref().and_then(|serving| serving.ready_readers).is_some_and(|ready| ready < wanted)
+    }
+
     /// Whether a standby has the work of worker 0 between two runs, or the final rows of the job.
     fn still_serves(&self, pod: &str) -> bool {
         let ordinal = names::ordinal(&self.job.name, pod);

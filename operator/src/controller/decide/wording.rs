@@ -193,7 +193,9 @@ impl Pass<'_> {
         wanted.extend(self.report_workers());
         wanted.extend(self.report_copies());
         wanted.extend(self.state_conditions());
-        wanted.extend(self.notices());
+        let too_few_workers = self.too_few_workers();
+        wanted.extend(self.notices().filter(|notice| too_few_workers.as_ref().is_none_or(|other| other.kind != notice.kind)));
+        wanted.extend(too_few_workers);
         self.status.phase = Some(phase);
         self.status.conditions = transition(&self.before.conditions, wanted, self.job.generation, self.now);
     }
@@ -215,7 +217,7 @@ impl Pass<'_> {
         warnings.extend(self.state_warnings());
         warnings.extend(self.unreachable_worker());
         warnings.extend(self.held_restart());
-        warnings.extend(self.crowded_node());
+        warnings.extend(self.shared_node());
         warnings
     }
 

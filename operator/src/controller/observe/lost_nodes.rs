@@ -6,11 +6,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeSelector};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
-use tiderace_crds::v1alpha1::StreamingJobStatus;
 
+use super::Subject;
 use crate::cluster::node_affinity::is_selected;
 use crate::controller::context::Context;
-use crate::controller::decide::{Job, Observed, hosts, keeps_copies};
+use crate::controller::decide::{Observed, Reason, hosts, keeps_copies};
 use crate::model::names;
 
 /// How long a node may be away before its volumes are given up. A reboot takes less.
@@ -20,9 +20,11 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 impl Context {
     /// Sets `lost_node` of pods and `stranded` of claims. A job whose workers all do their own work costs no call.
-    pub(super) async fn find_lost_nodes(&self, job: &Job, status: &StreamingJobStatus, observed: &mut Observed) {
+    ///
+    /// A claim is not given up while its successor would be bound to the node of another worker.
+    pub(super) async fn find_lost_nodes(&self, subject: Subject<'_>, observed: &mut Observed) {
+        let Subject { job, status, own, now, .. } = subject;
         let nodes = Api::<Node>::all(self.client.clone());
-        let now = self.now();
         for ordinal in hosts(&observed.replies).into_keys().filter(|_| keeps_copies(&status.workers)) {
             let pod = names::pod(&job.name, ordinal);
             let claim = names::claim(&job.name, ordinal);
@@ -46,10 +48,26 @@ impl Context {
             {
                 let member = status.workers.members.get(ordinal as usize);
                 let since = member.and_then(|member| member.missing_since.as_ref()).map_or(now, |since| since.0);
-                claim.stranded = stranded(&selector, &all.items, since, now);
+                let Some(why) = stranded(&selector, &all.items, since, now) else { continue };
+
+                if let Some(lost) = own.iter().find(|lost| lost.name_any() == pod.name)
+                    && self.would_share_node(lost, own, &all.items).await
+                {
+                    observed.warnings.push(waiting_for_node(ordinal, &pod.name, &claim.name, &why));
+                } else {
+                    claim.stranded = Some(why);
+                }
             }
         }
     }
+}
+
+fn waiting_for_node(ordinal: u32, pod: &str, claim: &str, why: &str) -> Reason {
+    let message = format!(
+        "worker {ordinal} needs a new volume, because {why}, and waits for a node without another worker: add one. To let it \
+         share a node instead, delete the volume claim {claim} and the pod {pod}"
+    );
+    Reason::new("WaitingForNode", message)
 }
 
 /// Why a node counts as lost, if it does.

@@ -3,8 +3,10 @@
 pub mod drift;
 mod lost_nodes;
 mod object_facts;
+mod placement;
 pub(crate) mod pod_changes;
 pub mod pod_facts;
+pub(crate) mod readers;
 mod references;
 mod workers;
 
@@ -49,6 +51,8 @@ use crate::workers::client;
 
 /// How long a pod may wait without a reason before its events are fetched, in seconds.
 pub(crate) const EVENTS_AFTER_SECONDS: i64 = 5;
+/// How many events of one object are read.
+const EVENTS_MAX: u32 = 50;
 
 /// The contents of the CA's Secret and of the worker's.
 type Secrets = (Option<Contents>, Option<Contents>);
@@ -261,7 +265,8 @@ impl Context {
 
         let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
         self.hold_back_restart(subject, is_shared, &mut observed).await?;
-        self.find_lost_nodes(job, status, &mut observed).await;
+        self.find_lost_nodes(subject, &mut observed).await;
+        self.find_free_node(subject, &mut observed).await;
 
         let change = self.observe_change(job, status, &observed, set.template_order).await?;
         let changed_include = self.changed_include(job, status, revision.as_deref().zip(statements.as_deref())).await?;
@@ -803,7 +808,7 @@ impl Context {
         let limit = SignedDuration::from_secs(EVENTS_AFTER_SECONDS);
         for pod in pods.iter_mut().filter(|p| !p.is_running && !p.is_deleting && p.problem.is_none() && !p.is_backing_off) {
             if pod.created_at.is_some_and(|at| now.duration_since(at) > limit) && pod.restarts == 0 {
-                let of_pod = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid)).limit(50);
+                let of_pod = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid)).limit(EVENTS_MAX);
                 pod.problem =
                     pod_facts::problem_from_events(&format!("the pod {}", pod.name), &events.list(&of_pod).await?.items);
             }
@@ -819,7 +824,7 @@ impl Context {
             && let Some(ordinal) =
                 absent(job, if waits { count } else { set.replicas }, pods).into_iter().find(|ordinal| waits || *ordinal >= count)
         {
-            let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(50);
+            let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(EVENTS_MAX);
             let problem =
                 pod_facts::problem_from_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
             if problem.is_some() {

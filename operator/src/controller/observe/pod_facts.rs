@@ -52,6 +52,7 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
         has_proxy_before_peers: has_proxy_before_peers(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         lost_node: None,
+        free_node: None,
     }
 }
 
@@ -106,8 +107,7 @@ pub fn problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     let name = pod.name_any();
     if let Some(due) = &pod.metadata.deletion_timestamp {
         let node = pod.spec.as_ref().and_then(|s| s.node_name.clone()).unwrap_or_else(|| "no node".to_owned());
-        let is_late = now > due.0 + SignedDuration::from_secs(TERMINATING_SECONDS);
-        return is_late.then(|| {
+        return is_overdue(pod, now).then(|| {
             let message = format!(
                 "pod {name} should have terminated at {:.0}, but node {node} has not confirmed it: the job restarts elsewhere once the node recovers, is removed from the cluster, or has the taint node.kubernetes.io/out-of-service",
                 due.0
@@ -150,6 +150,27 @@ pub fn problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     }
 
     initialization_problem(pod, now).or_else(|| scheduling_problem(pod, now))
+}
+
+/// Whether a pod should have terminated, and its node has not confirmed that.
+pub(super) fn is_overdue(pod: &Pod, now: Timestamp) -> bool {
+    pod.metadata.deletion_timestamp.as_ref().is_some_and(|due| now > due.0 + SignedDuration::from_secs(TERMINATING_SECONDS))
+}
+
+/// Since when a pod has not been ready, if it isn't.
+pub(super) fn unready_since(pod: &Pod) -> Option<Timestamp> {
+    let ready = condition(pod, "Ready");
+    if ready.is_some_and(|ready| ready.status == "True") {
+        return None;
+    }
+
+    let since = ready.and_then(|ready| ready.last_transition_time.as_ref()).or(pod.metadata.creation_timestamp.as_ref());
+    since.map(|since| since.0)
+}
+
+/// How a container of the pod last ended, if one has.
+pub(super) fn last_failure(pod: &Pod) -> Option<String> {
+    containers(pod).find_map(termination_message)
 }
 
 /// The init container that keeps the others from starting.

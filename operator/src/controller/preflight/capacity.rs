@@ -15,7 +15,7 @@ use crate::controller::render::{TemplateInput, has_shared_checkpoints};
 use crate::model::names;
 
 /// The most nodes whose pods are listed for one change. If they don't settle it, it is left to the scheduler.
-const NODES_READ_MAX: usize = 64;
+pub(crate) const NODES_READ_MAX: usize = 64;
 
 impl Context {
     /// What is lacking for the pods, each like `new`, that replace `running`. What the operator may not read doesn't count.
@@ -79,6 +79,12 @@ impl Context {
         quotas.iter().find_map(|quota| exceeded(quota, &wanted, &freed))
     }
 
+    /// Whether a node can take one more pod like `new`. It can, if the operator may not list its pods.
+    pub(crate) async fn has_room_for(&self, node: &Node, new: &Pod) -> bool {
+        let others = self.pods_on(&node.name_any()).await;
+        others.is_none_or(|others| pods_that_fit(node, &amounts(&others), &amounts([new])) > 0)
+    }
+
     /// How many of these pods the nodes can take once `running` are gone; `None` if that is unknown.
     async fn fitting(&self, input: &TemplateInput<'_>, new: &Pod, ordinals: &[u32], running: &[&Pod]) -> Option<usize> {
         let each = amounts([new]);
@@ -122,7 +128,7 @@ impl Context {
                         return None;
                     }
                     let mut others = self.pods_on(&name).await?;
-                    others.retain(|pod| running.iter().all(|old| old.metadata.uid != pod.metadata.uid));
+                    others.retain(|pod| !is_worker(input, pod));
                     free.insert(name.clone(), pods_that_fit(node, &amounts(&others), &each));
                 }
 
@@ -136,6 +142,11 @@ impl Context {
 
         Some(fitting)
     }
+}
+
+/// Goes by name, as a rescale may have added the pod after the job's pods were listed.
+fn is_worker(input: &TemplateInput<'_>, pod: &Pod) -> bool {
+    pod.metadata.namespace.as_deref() == Some(input.namespace) && names::is_worker_pod(input.job, &pod.name_any())
 }
 
 fn pods_that_fit(node: &Node, taken: &Amounts, each: &Amounts) -> u64 {

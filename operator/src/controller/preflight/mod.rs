@@ -2,6 +2,8 @@
 
 mod capacity;
 
+pub(crate) use capacity::NODES_READ_MAX;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
