@@ -125,6 +125,36 @@ tests:
       - expr: count by (job_name) (ALERTS{alertname="TideraceFailoverAtRisk", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{job_name="my-job"}', value: 1}]
+  - name: interrupted runs fire for a job that fails, and not for drains or for a job that is gone
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_runs_interrupted_total{namespace="shop", pod="my-job-0"}', values: "0+1x30"}
+      - {series: 'tiderace_operator_job_restarts_total{job_namespace="shop", job_name="my-job"}', values: "0x10 1x20"}
+      - {series: 'tiderace_operator_job_failures_total{job_namespace="shop", job_name="my-job"}', values: "0x10 1x20"}
+      - {series: 'tiderace_runs_interrupted_total{namespace="shop", pod="drained-0"}', values: "0x5 2x5 4x5 6x15"}
+      - {series: 'tiderace_operator_job_restarts_total{job_namespace="shop", job_name="drained"}', values: "0x5 1x5 2x5 3x15"}
+      - {series: 'tiderace_operator_job_failures_total{job_namespace="shop", job_name="drained"}', values: "0x30"}
+      - {series: 'tiderace_runs_interrupted_total{namespace="shop", pod="gone-0"}', values: "0+1x10 stale"}
+    promql_expr_test:
+      - expr: count by (pod) (ALERTS{alertname="TideraceRunsInterrupted", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{pod="my-job-0"}', value: 1}]
+  - name: missing readers fire for a running job, and not while one is replaced or the job is suspended
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="short", kind="desired"}', values: "2x30"}
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="short", kind="ready"}', values: "0x30"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="short", type="Running"}', values: "1x30"}
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="brief", kind="desired"}', values: "2x30"}
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="brief", kind="ready"}', values: "2x15 1x6 2x8"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="brief", type="Running"}', values: "1x30"}
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="off", kind="desired"}', values: "2x30"}
+      - {series: 'tiderace_operator_job_readers{job_namespace="shop", job_name="off", kind="ready"}', values: "0x30"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="off", type="Running"}', values: "0x30"}
+    promql_expr_test:
+      - expr: count by (job_name) (ALERTS{alertname="TideraceReadersUnavailable", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job_name="short"}', value: 1}]
   - name: a stalled job fires after a minute
     interval: 1m
     input_series:

@@ -34,6 +34,7 @@ struct Inner {
     job_phase: IntGaugeVec,
     job_condition: IntGaugeVec,
     job_replicas: IntGaugeVec,
+    job_readers: IntGaugeVec,
     job_restarts: IntCounterVec,
     job_failures: IntCounterVec,
     job_lag: GaugeVec,
@@ -120,6 +121,11 @@ impl Metrics {
             job_replicas: gauges(
                 "job_replicas",
                 "Number of desired, current and ready workers of a job, and the autoscaler's min and max",
+                &["job_namespace", "job_name", "kind"],
+            ),
+            job_readers: gauges(
+                "job_readers",
+                "Number of desired and ready readers of a job that has any",
                 &["job_namespace", "job_name", "kind"],
             ),
             job_restarts: counters(
@@ -279,6 +285,10 @@ impl Metrics {
             self.0.job_replicas.with_label_values(&[labels[0], labels[1], kind]).set(count);
         }
 
+        let desired_readers = job.spec.serving.as_ref().and_then(|serving| serving.replicas).filter(|count| *count > 0);
+        let ready_readers = status.serving.as_ref().and_then(|serving| serving.ready_readers).unwrap_or(0);
+        self.set_readers(labels, desired_readers.map(|desired| [desired, ready_readers]));
+
         self.set_lag(labels, status.lag);
         self.0.job_restarts.with_label_values(&labels).inc_by(count.saturating_sub(seen.restarts));
         seen.restarts = count;
@@ -336,6 +346,18 @@ impl Metrics {
         }
     }
 
+    /// Sets the desired and the ready readers, or removes their series.
+    fn set_readers(&self, [namespace, name]: [&str; 2], counts: Option<[u32; 2]>) {
+        for (at, kind) in ["desired", "ready"].into_iter().enumerate() {
+            match counts {
+                Some(counts) => self.0.job_readers.with_label_values(&[namespace, name, kind]).set(counts[at].into()),
+                None => {
+                    let _absent = self.0.job_readers.remove_label_values(&[namespace, name, kind]);
+                }
+            }
+        }
+    }
+
     /// Sets a job's lag, or removes the series if the lag is unknown.
     pub fn set_lag(&self, labels: [&str; 2], lag: Option<Lag>) {
         match lag {
@@ -385,6 +407,7 @@ impl Metrics {
 
         let _absent = self.0.job_restarts.remove_label_values(&labels);
         let _absent = self.0.job_failures.remove_label_values(&labels);
+        self.set_readers(labels, None);
         self.set_lag(labels, None);
         self.set_last_snapshot(labels, None);
     }

@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Snapshots of StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} fail"
-          description: Its newest automatic snapshot has failed, or a scheduled one is overdue.
+          description: Its newest automatic snapshot has failed, a scheduled one is overdue, or their StorageClass is missing.
           runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition SnapshotFailing says why"
       - alert: TideraceStateDropped
         expr: max by (job_namespace, job_name) (tiderace_operator_job_condition{type="StateDropped"}) == 1
@@ -82,6 +82,18 @@ groups:
           summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} has a warning"
           description: The job has a problem that doesn't stop it yet, such as a volume that is lost or being deleted.
           runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition Warning says what to do"
+      - alert: TideraceReadersUnavailable
+        # A new reader cannot become ready while its job stands still.
+        expr: >-
+          max by (job_namespace, job_name) (tiderace_operator_job_readers{kind="ready"})
+          < max by (job_namespace, job_name) (tiderace_operator_job_readers{kind="desired"})
+          and max by (job_namespace, job_name) (tiderace_operator_job_condition{type="Running"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} has too few readers"
+          description: "Only {{ $value }} of its readers are ready, fewer than spec.serving.replicas asks for."
+          runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition Warning says why"
       - alert: TideraceAutoscalerLimited
         expr: >-
           max by (job_namespace, job_name)
@@ -216,7 +228,15 @@ groups:
           description: "The leader changed {{ $value | humanize }} times in 15 minutes."
           runbook: Look for a slow volume, a throttled CPU or packet loss between the workers.
       - alert: TideraceRunsInterrupted
-        expr: max by (namespace, pod) (increase(tiderace_runs_interrupted_total[30m])) >= 3
+        # The range still has samples of pods that are gone. A restart that is no failure is a replaced pod, as in a drain, and
+        # explains the runs that end until its successor is back.
+        expr: >-
+          max by (namespace, pod) (
+          label_replace(increase(tiderace_runs_interrupted_total[30m]) >= 3 and tiderace_runs_interrupted_total,
+          "job_name", "$1", "pod", "(.*)-[0-9]+")
+          unless on (namespace, job_name) label_replace(
+          increase(tiderace_operator_job_restarts_total[45m]) - increase(tiderace_operator_job_failures_total[45m]) > 0.5,
+          "namespace", "$1", "job_namespace", "(.*)"))
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} keeps losing its peers"

@@ -33,6 +33,8 @@ const OF_OTHER_JOBS: [&str; 7] = [
 /// Metrics that only autoscaled jobs have. The scenario of the autoscaler checks them.
 pub(super) const OF_AUTOSCALED_JOBS: [&str; 3] =
     ["tiderace_operator_job_autoscale", "tiderace_operator_job_rescales_total", "tiderace_operator_job_rescale_pause_seconds"];
+/// Metrics that only jobs with readers have. The tests of the operator and of readers check them.
+const OF_JOBS_WITH_READERS: [&str; 2] = ["tiderace_operator_job_readers", "tiderace_reader_staleness_seconds"];
 
 /// A Prometheus server that stops when the scenario ends.
 struct Prometheus {
@@ -218,7 +220,8 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
         ask(&format!("/api/v1/query?query={}", encoded(expression))).await.with_context(|| format!("{what}: {expression}"))?;
         for metric in metrics_in(expression)? {
             let is_documented = OF_OTHER_JOBS.contains(&metric.as_str()) && reference.contains(&format!("`{metric}`"));
-            let may_lack = SHOWN_AFTER_AN_ERROR.iter().chain(&OF_AUTOSCALED_JOBS).any(|name| *name == metric);
+            let mut optional = SHOWN_AFTER_AN_ERROR.iter().chain(&OF_AUTOSCALED_JOBS).chain(&OF_JOBS_WITH_READERS);
+            let may_lack = optional.any(|name| *name == metric);
             if names.get(&metric).is_none() && !may_lack && !is_documented {
                 missing.push(format!("{metric} ({what})"));
             }
