@@ -32,6 +32,8 @@ const OUTAGE_US_MAX: u64 = 1_500_000;
 const STUCK_US: u64 = 60_000_000;
 /// How many checkpoints a job may take after all its input has arrived. One interval is enough to read all of it.
 const DRAINING_CHECKPOINTS_MAX: u64 = 8;
+/// The longest sync of the slowest disks, µs.
+const SLOW_SYNC_US: u64 = 60_000;
 
 /// The faults that change a job, which each platform does in its own way.
 trait Changes {
@@ -124,7 +126,7 @@ fn draw_deployment(script: &mut Script) -> Deployment {
     };
 
     // On the slowest disks a checkpoint takes longer than its interval.
-    let sync_us_max = random.pick(&[200, 1_000, 3_000, 3_000, 10_000, if has_bucket { 200 } else { 60_000 }]);
+    let sync_us_max = random.pick(&[200, 1_000, 3_000, 3_000, 10_000, if has_bucket { 200 } else { SLOW_SYNC_US }]);
     for host in 0..HOSTS_MAX {
         disk::of_host(host, |disk| disk.sync_us_max = sync_us_max);
     }

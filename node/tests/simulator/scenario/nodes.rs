@@ -3,7 +3,7 @@
 use tiderace_base::error::Code;
 use tiderace_crds::admin::v1::AbsentWorker;
 
-use super::{Changes, STUCK_US, Scenario, new_location};
+use super::{Changes, SLOW_SYNC_US, STUCK_US, Scenario, new_location};
 use crate::deployment::{Layout, Platform};
 use crate::machine::disk::{self, LARGE_BYTES, Volume};
 use crate::machine::network::network;
@@ -167,6 +167,8 @@ impl Scenario<Cluster> {
 
         match source::repeated_reads(table) - repeated {
             0 => trace::count("returns at a checkpoint"),
+            // A checkpoint may then take longer than a drain or a return waits for it.
+            _ if disk::of_host(victim, |disk| disk.sync_us_max) == SLOW_SYNC_US => {}
             records => trace::violation(Promise::PlannedMoves, format!("{records} records were read again")),
         }
     }
