@@ -34,8 +34,8 @@ const LINK_THREADS_MAX: usize = 4;
 pub struct Node {
     pub(crate) context: Arc<Context>,
     network: Arc<LinkNetwork>,
-    /// For [`Self::renew`]; `None` without failover.
-    settings: Option<Config>,
+    /// For [`Self::renew`]. They keep the port open, so they are `None` without failover, and after a shutdown.
+    settings: Mutex<Option<Config>>,
     stop: CancellationToken,
     /// Disconnected when the threads have ended.
     ended: Mutex<Option<mpsc::Receiver<()>>>,
@@ -73,7 +73,7 @@ impl Node {
         thread.map_err(cannot_start)?;
 
         let network = start.recv().map_err(cannot_start)?.map_err(cannot_start)?;
-        Ok(Self { context, network, settings, stop, ended: Mutex::new(Some(ended)) })
+        Ok(Self { context, network, settings: Mutex::new(settings), stop, ended: Mutex::new(Some(ended)) })
     }
 
     /// With failover, replaces a node that has failed with [`Error::StateLost`] by one with a new volume ID and no log. No group
@@ -82,8 +82,9 @@ impl Node {
     /// # Errors
     /// If the directory cannot be used.
     pub fn renew(&self) -> Result<Option<Self>, Error> {
-        let Some(settings) = self.settings.as_ref().filter(|_| self.needs_renewal()) else { return Ok(None) };
-        self.shutdown();
+        let settings = lock(&self.settings);
+        let Some(settings) = settings.as_ref().filter(|_| self.needs_renewal()) else { return Ok(None) };
+        self.stop_threads();
         Volume::forget(&settings.directory)?;
         let settings = settings.try_clone().map_err(cannot_start)?;
         let node = Self::start(Config { is_start_committed: self.context.is_start_committed(), ..settings })?;
@@ -94,7 +95,7 @@ impl Node {
     /// Whether [`Self::renew`] would replace it.
     #[must_use]
     pub fn needs_renewal(&self) -> bool {
-        self.settings.is_some() && matches!(self.context.failure.get(), Some(Error::StateLost(_)))
+        self.context.failover_timeout.is_some() && matches!(self.context.failure.get(), Some(Error::StateLost(_)))
     }
 
     /// Tells the leader which workers this process can run.
@@ -267,6 +268,11 @@ impl Node {
     /// Gives pending proposals and closing links a moment to finish, then stops all threads and closes the port. Blocks for a
     /// few seconds at most. Idempotent.
     pub fn shutdown(&self) {
+        self.stop_threads();
+        *lock(&self.settings) = None;
+    }
+
+    fn stop_threads(&self) {
         self.stop.cancel();
         let mut ended = lock(&self.ended);
         if let Some(ended) = ended.take() {

@@ -1,6 +1,7 @@
 //! Leases that move, and groups that form anew.
 
 use std::fs;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use tiderace_protocol::{Cause, Outcome};
@@ -25,6 +26,16 @@ fn the_lease_of_a_lost_leader_moves_and_returns_within_the_group() {
     job.start(lost);
     let state = job.await_holders(&[0, 1, 2]);
     assert_eq!((state.leases[lost].unwrap().number, state.complete, group_id(&job, lost)), (3, 1, group));
+}
+
+#[test]
+fn a_shutdown_frees_the_port_although_the_node_is_kept() {
+    let mut job = Job::with_failover(3);
+    let address = job.listeners.remove(0).local_addr().unwrap();
+    assert!(TcpListener::bind(address).is_err());
+
+    job.node(0).shutdown();
+    TcpListener::bind(address).unwrap();
 }
 
 #[test]

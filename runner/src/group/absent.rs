@@ -69,6 +69,11 @@ impl Absent {
     pub(super) fn keep_bucket(&self, worker: usize, bucket: PreparedBucket) {
         lock(&self.buckets).insert(worker, bucket);
     }
+
+    /// Their `refresh` refers to the owner of the group, which would otherwise never be freed.
+    pub(super) fn drop_buckets(&self) {
+        lock(&self.buckets).clear();
+    }
 }
 
 #[cfg(test)]

@@ -389,6 +389,7 @@ impl Group {
             state = log.wait(state.applied, IDLE_POLL_INTERVAL);
         }
         self.node().shutdown();
+        self.absent.drop_buckets();
     }
 }
 

@@ -253,10 +253,8 @@ replace! {
     }
 
     fn bind(file: c_int, address: *const sockaddr_in, len: socklen_t) -> c_int {
-        if let Some(socket) = object_of(file) {
-            network().bind(socket, address_of(*address));
-        }
-        0
+        let is_taken = object_of(file).is_some_and(|socket| !network().bind(socket, address_of(*address)));
+        if is_taken { failed(libc::EADDRINUSE) } else { 0 }
     }
 
     fn listen(file: c_int, backlog: c_int) -> c_int {

@@ -198,8 +198,13 @@ impl Network {
         }
     }
 
-    pub(super) fn bind(&mut self, socket: usize, address: SocketAddrV4) {
-        self.get(socket).address = Some(address);
+    /// Returns whether the address was free.
+    pub(super) fn bind(&mut self, socket: usize, address: SocketAddrV4) -> bool {
+        let is_free = self.objects.values().all(|object| object.address != Some(address));
+        if is_free {
+            self.get(socket).address = Some(address);
+        }
+        is_free
     }
 
     pub(super) fn address(&mut self, socket: usize) -> Option<SocketAddrV4> {
