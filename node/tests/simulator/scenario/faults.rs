@@ -77,6 +77,8 @@ impl<S: Supervisor> Scenario<S> {
                 }
             }
             Fault::FlippedBits(host, parts) => self.flip_bits(host, parts),
+            // The wait for the repair of an earlier loss has ended with the first worker's end.
+            Fault::LostHost if self.supervisor.is_ending() && !self.has_one_fault => {}
             Fault::LostHost => self.lose_host(victim),
             Fault::LostVolume if self.supervisor.is_ending() => {}
             Fault::LostVolume => {
