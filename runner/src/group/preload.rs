@@ -1,7 +1,7 @@
 //! Keeps the state of the workers that this one stands by for loaded, so that a takeover reads only the last changes. While
 //! another process runs this worker, it does the same for its own state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -24,6 +24,10 @@ const IDLE_FACTOR: u32 = 2;
 const LAG_MAX: u64 = 1;
 /// A pass this short shows that the next one would hardly lengthen a pause.
 const QUICK_PASS: Duration = Duration::from_millis(200);
+/// State stays loaded for this long after its copy has fallen behind, as after a pause of this process. Most copies soon catch up.
+const KEEP_TIME: Duration = Duration::from_secs(10);
+/// Loading leaves a quarter of the memory free. While a worker drains, the budget is this percentage, as the takeover will use all.
+const DRAIN_BUDGET_PERCENT: usize = 133;
 /// A worker that returns makes no more passes before it reports ready, as its state may change as fast as it is loaded.
 const RETURN_PASSES_MAX: usize = 4;
 
@@ -34,6 +38,7 @@ struct Pass {
     complete: u64,
     run: u64,
     workers: BTreeSet<usize>,
+    /// Also those that had no room, unless a move was waiting.
     failed: BTreeSet<usize>,
     took: Duration,
     ended: Instant,
@@ -52,9 +57,10 @@ struct Moment<'a> {
 }
 
 impl Pass {
-    fn make(member: &Member<'_>, options: &RunOptions, state: &State, workers: BTreeSet<usize>) -> Self {
+    fn make(member: &Member<'_>, options: &RunOptions, state: &State, workers: BTreeSet<usize>, is_awaited: bool) -> Self {
         let began = Instant::now();
-        let failed = workers.iter().copied().filter(|worker| !load(member, options, *worker)).collect();
+        let is_done = |worker| load(member, options, worker) && (is_awaited || member.group.state_bytes_of(worker) > 0);
+        let failed = workers.iter().copied().filter(|worker| !is_done(*worker)).collect();
         let took = began.elapsed();
         let idle = idle_time(member.group);
         Self { complete: state.complete, run: state.run, workers, failed, took, ended: Instant::now(), idle }
@@ -87,6 +93,7 @@ impl Pass {
 pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>) {
     let group = member.group;
     let mut last = None::<Pass>;
+    let mut followed_at = BTreeMap::new();
     let mut has_run = false;
     let mut forecast_at = Instant::now();
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -96,9 +103,13 @@ pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>)
         candidates.retain(|worker| !running.contains(worker));
 
         // A takeover that spills has all the memory.
-        let mut followed = if group.has_spilled() { BTreeSet::new() } else { candidates.clone() };
+        let has_spilled = group.has_spilled();
+        let mut followed = if has_spilled { BTreeSet::new() } else { candidates.clone() };
+        followed_at.retain(|_, at: &mut Instant| at.elapsed() < KEEP_TIME && !has_spilled);
+        followed_at.extend(followed.iter().map(|worker| (*worker, Instant::now())));
+
         let kept = [&running[..], &[group.ordinal]].concat();
-        group.warm.trim(&kept, &Vec::from_iter(followed.iter().copied()), member.state_bytes(options, &group.leases()));
+        group.warm.trim(&kept, &Vec::from_iter(followed_at.keys().copied()), budget_bytes(member, options));
         lock(&group.preloaded).retain(|worker, _| followed.contains(worker) && group.state_bytes_of(*worker) > 0);
 
         let state = group.state();
@@ -130,7 +141,7 @@ pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>)
         if !followed.is_empty() && last.as_ref().is_none_or(|last| last.is_next_due(&moment)) {
             // This pass may be long, even if the last one was quick.
             report(None);
-            last = Some(Pass::make(member, options, &state, followed.clone()));
+            last = Some(Pass::make(member, options, &state, followed.clone(), is_awaited));
             report(last.as_ref());
         }
     }
@@ -159,6 +170,16 @@ fn has_files_of(group: &Group, worker: usize) -> bool {
     is_current && standby_for(&group.state(), worker).is_some()
 }
 
+/// The memory for all state in this process.
+fn budget_bytes(member: &Member<'_>, options: &RunOptions) -> usize {
+    let group = member.group;
+    let bytes = member.state_bytes(options, &group.leases());
+    let takes_over = (0..group.workers).any(|worker| group.has_copy_of(worker) && group.is_draining(worker));
+
+    // Without a state directory, a takeover that lacks memory begins to spill, and cannot use what was loaded.
+    if takes_over && options.state_directory.is_some() { bytes / 100 * DRAIN_BUDGET_PERCENT } else { bytes }
+}
+
 /// For how long the busiest core of this worker has had nothing to do in the current run.
 fn idle_time(group: &Group) -> Duration {
     let job = lock(&group.own_job).upgrade();
@@ -171,7 +192,7 @@ fn load(member: &Member<'_>, options: &RunOptions, worker: usize) -> bool {
     let Some(checkpoints) = &options.checkpoints else { return true };
     let own = &checkpoints.directory;
     let volume = group.copies().map_or_else(|| own.clone(), |copies| copies.path_of(worker, own));
-    let options = RunOptions { memory_bytes: member.state_bytes(options, &group.leases()), ..options.clone() };
+    let options = RunOptions { memory_bytes: budget_bytes(member, options), ..options.clone() };
 
     // A copy has every complete checkpoint.
     let complete = group.state().complete;

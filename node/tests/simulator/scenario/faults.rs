@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tiderace_base::error::Code;
 
-use super::{Changes, MOMENT_US_MAX, Scenario, checkpoints};
+use super::{Changes, MOMENT_US_MAX, SLOW_SYNC_US, Scenario, checkpoints};
 use crate::damage;
 use crate::machine::disk;
 use crate::machine::network::{Cut, network};
@@ -18,6 +18,8 @@ use crate::trace::{self, Promise};
 
 /// A failover on quick disks that takes longer than this counts as stuck, µs.
 const FAILOVER_US_MAX: u64 = 20_000_000;
+/// The same on the slowest disks, where each checkpoint takes seconds.
+const SLOW_FAILOVER_US_MAX: u64 = 30_000_000;
 /// By then a job has postponed the cut after a checkpoint that the bucket holds up, µs.
 const POSTPONED_US: u64 = 2_000_000;
 /// Long enough for a standby to try to take over, µs.
@@ -93,7 +95,9 @@ impl<S: Supervisor> Scenario<S> {
                 self.expect_rows("while one worker is cut off");
             }
             Fault::HalfAlive(trouble) => {
-                let hangs_until_us = if trouble == Trouble::HungDisk { until_us + FAILOVER_US_MAX } else { 0 };
+                let is_slow = disk::of_host(victim, |disk| disk.sync_us_max) == SLOW_SYNC_US;
+                let limit_us = if is_slow { SLOW_FAILOVER_US_MAX } else { FAILOVER_US_MAX };
+                let hangs_until_us = if trouble == Trouble::HungDisk { until_us + limit_us } else { 0 };
                 disk::of_host(victim, |disk| disk.stalled_until_us = hangs_until_us);
                 network().cuts = match trouble {
                     Trouble::MissesPeer => vec![Cut::Packets(victim, other), Cut::Packets(other, victim)],
@@ -103,7 +107,7 @@ impl<S: Supervisor> Scenario<S> {
                     Trouble::HungDisk => Vec::new(),
                 };
 
-                if !self.do_rows_flow(FAILOVER_US_MAX) {
+                if !self.do_rows_flow(limit_us) {
                     trace::fail(Promise::Progress, format!("no rows flow around a pod with {trouble:?}"));
                 }
 
