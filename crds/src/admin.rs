@@ -66,6 +66,8 @@ pub const POD_IP_VARIABLE: &str = "TIDERACE_POD_IP";
 /// Environment variable with the addresses that a job's only worker finds its peers at after a rescale.
 pub const PEERS_VARIABLE: &str = "TIDERACE_PEERS";
 
+/// Set to `true` for a worker that requests less than its cores.
+pub const SHARES_CORES_VARIABLE: &str = "TIDERACE_SHARES_CORES";
 /// The name of the worker's node. Standbys are chosen on other nodes.
 pub const NODE_VARIABLE: &str = "TIDERACE_NODE";
 
@@ -237,6 +239,8 @@ impl Notice {
     pub const REPLICATION_SLOT: &str = "ReplicationSlot";
     /// A sink has not found files of a completed checkpoint. It becomes a reason of the condition `Warning`.
     pub const OUTPUT_MISSING: &str = "OutputMissing";
+    /// A worker that shares its cores gets too little of them. It becomes a reason of the condition `Warning`.
+    pub const THROTTLED: &str = "Throttled";
     /// A view that a role may read cannot be queried.
     pub const VIEW_NOT_SERVED: &str = "ViewNotServed";
     /// The tables of a copied database have changed, so the workers need another start order.

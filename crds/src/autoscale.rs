@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 )]
 #[non_exhaustive]
 pub struct Autoscale {
-    /// The least number of workers. Defaults to 1.
+    /// The least number of workers. Defaults to 1; with `storage.copies` above 1, to 3 or that many, up to `maxReplicas`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 32))]
     pub min_replicas: Option<u32>,

@@ -25,10 +25,12 @@ mod definition;
 pub mod include;
 mod legacy;
 mod manifest;
+mod manifest_file;
 mod problem;
 #[doc(hidden)]
 pub mod quantity;
 mod resources;
+mod rollout;
 mod schema;
 mod serving;
 mod sql;
@@ -51,7 +53,8 @@ pub mod yaml;
 pub mod v1alpha1 {
     pub use crate::autoscale::{Autoscale, AutoscaleStatus, Rescale, RescaleResult, ScaleDown};
     pub use crate::manifest::Manifest;
-    pub use crate::resources::{Cores, MemorySize};
+    pub use crate::resources::{Cores, CpuAmount, MemorySize};
+    pub use crate::rollout::{Defaults, Rollout, RolloutStage};
     pub use crate::serving::{ReaderResources, ServingRole, ServingSpec, ServingStatus, ServingTls};
     pub use crate::sql::{ConfigMapKey, SecretKey, Sql};
     pub use crate::state_spec::{RestoreFrom, SnapshotSettings};
@@ -83,6 +86,8 @@ pub use legacy::{
     Upgrade,
 };
 pub use manifest::{MANIFEST_BYTES_MAX, SqlText};
+#[doc(hidden)]
+pub use manifest_file::{JobName, MANIFEST_FILE_BYTES_MAX, ManifestFile};
 pub use problem::{ManifestError, Place, Problem};
 #[doc(hidden)]
 pub use state_spec::bucket_of;

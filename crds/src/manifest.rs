@@ -7,17 +7,18 @@ use kube_core::cel::Validator;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
+use crate::manifest_file::ManifestFile;
 use crate::problem::{ManifestError, Place, Problem, Problems};
-use crate::resources::{Cores, MemorySize};
+use crate::resources::{Cores, CpuAmount, MemorySize};
 use crate::streaming_job::StreamingJob;
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::{Entry, Node};
 use crate::{definition, schema};
 
 /// Size limit of a manifest; an API server accepts objects of up to 1.5 MiB.
 pub const MANIFEST_BYTES_MAX: usize = 3 * 512 * 1024;
 
 const API_VERSION: &str = "tiderace.dev/v1alpha1";
-const KIND: &str = "StreamingJob";
+pub(crate) const KIND: &str = "StreamingJob";
 
 /// One job from a file. It has passed the schema and every CEL rule.
 #[derive(Clone, Debug)]
@@ -31,6 +32,12 @@ pub struct Manifest {
     pub sql_position: Place,
     /// For each entry of `spec.sql.include`, its text, if the file has that ConfigMap too.
     pub included: Vec<Option<String>>,
+    /// The text that `spec.sql.configMapKeyRef` names, if the file has that ConfigMap too.
+    #[doc(hidden)]
+    pub statements: Option<String>,
+    /// Whether `spec.replicas` is given.
+    #[doc(hidden)]
+    pub has_replicas: bool,
 }
 
 /// Inline SQL and its position in the manifest.
@@ -46,23 +53,35 @@ pub struct SqlText {
 impl Manifest {
     /// Parses a file of one or more YAML documents. Exactly one must be a `StreamingJob`; the others are ignored.
     pub fn parse(yaml: &str) -> Result<Self, ManifestError> {
-        let mut problems = Problems::new(yaml);
         if yaml.len() > MANIFEST_BYTES_MAX {
             let message = format!("the manifest has {} bytes, but the limit is {MANIFEST_BYTES_MAX}", yaml.len());
             return Err(Problem { message, hint: None, place: None }.into());
         }
 
-        let documents = Node::parse_all(yaml).map_err(|error| {
-            let place = problems.position(error.span.start);
-            Problem { message: error.message, hint: invalid_whitespace(yaml, place.line), place: Some(place) }
-        })?;
-        let node = only_job(&documents, &problems)?;
+        let file = ManifestFile::parse(yaml)?;
+        if let Some(second) = file.jobs.get(1) {
+            return Err(Problem {
+                message: format!("expected one {KIND}, found {}", file.jobs.len()),
+                hint: Some("only `check` and `diff` take several".to_owned()),
+                place: Some(Problems::new(yaml).position(second.span.start)),
+            }
+            .into());
+        }
+
+        file.job(0)
+    }
+
+    /// Validates one of the jobs of `file`.
+    pub(crate) fn of(file: &ManifestFile<'_>, node: &Node) -> Result<Self, ManifestError> {
+        let yaml = file.yaml;
+        let mut problems = Problems::new(yaml);
         check_version(node, &mut problems);
         check_metadata(node, &mut problems);
 
         let definition = definition_schema()?;
         schema::check("", node, definition, &mut problems);
         check_type::<Cores>(node, "spec.resources.cpu", &mut problems);
+        check_type::<CpuAmount>(node, "spec.resources.cpuRequest", &mut problems);
         check_type::<MemorySize>(node, "spec.resources.memory", &mut problems);
         check_type::<MemorySize>(node, "spec.resources.ephemeralStorage", &mut problems);
         check_type::<MemorySize>(node, "spec.storage.size", &mut problems);
@@ -94,43 +113,25 @@ impl Manifest {
             Some(SqlText { text, line_offsets })
         });
 
-        let included = Vec::from_iter(job.spec.sql_include.iter().map(|at| {
-            documents.iter().flat_map(items).find_map(|object| {
-                let is_it = object.get("kind")?.text()? == "ConfigMap" && object.get("metadata")?.get("name")?.text()? == at.name;
-                object.get("data").filter(|_| is_it)?.get(&at.key)?.string().map(str::to_owned)
-            })
-        }));
-        Ok(Self { job, sql, included, sql_position: problems.position(sql_node.span.start) })
+        let included = job.spec.sql_include.iter().map(|at| file.text_for(node, at)).collect();
+        let statements = job.spec.sql.config_map_key_ref.as_ref().and_then(|at| file.text_for(node, at));
+        let has_replicas = nearest(node, "spec").get("replicas").is_some_and(|replicas| !replicas.is_null());
+        Ok(Self { job, sql, included, statements, has_replicas, sql_position: problems.position(sql_node.span.start) })
     }
 }
 
-fn only_job<'a>(documents: &'a [Node], problems: &Problems<'_>) -> Result<&'a Node, Problem> {
-    let objects: Vec<&Node> = documents.iter().flat_map(items).collect();
-    let jobs: Vec<&Node> = objects.iter().copied().filter(|object| is_ours(object)).collect();
-    match jobs.as_slice() {
-        [node] => Ok(node),
-        [] => {
-            let kinds: Vec<_> = objects.iter().filter_map(|object| object.get("kind")?.text()).collect();
-            let message = if documents.iter().all(Node::is_null) {
-                "the file is empty".to_owned()
-            } else if kinds.is_empty() {
-                format!("expected a {KIND}, but no document in the file has a kind")
-            } else {
-                format!("expected a {KIND}, found {}", kinds.join(", "))
-            };
+/// The error for a file whose `documents` have these `objects`, but no job.
+pub(crate) fn no_job(documents: &[Node], objects: &[&Node]) -> Problem {
+    let kinds: Vec<_> = objects.iter().filter_map(|object| object.get("kind")?.text()).collect();
+    let message = if documents.iter().all(Node::is_null) {
+        "the file is empty".to_owned()
+    } else if kinds.is_empty() {
+        format!("expected a {KIND}, but no document in the file has a kind")
+    } else {
+        format!("expected a {KIND}, found {}", kinds.join(", "))
+    };
 
-            Err(Problem {
-                message,
-                hint: Some(format!("a job begins with\napiVersion: {API_VERSION}\nkind: {KIND}")),
-                place: None,
-            })
-        }
-        [_, second, ..] => Err(Problem {
-            message: format!("expected one {KIND}, found {}", jobs.len()),
-            hint: None,
-            place: Some(problems.position(second.span.start)),
-        }),
-    }
+    Problem { message, hint: Some(format!("a job begins with\napiVersion: {API_VERSION}\nkind: {KIND}")), place: None }
 }
 
 /// Sorts the errors, and points out invalid whitespace near them.
@@ -158,17 +159,8 @@ fn without_nulls(value: Json) -> Json {
     }
 }
 
-/// The objects of a document: those of a list, as `kubectl get -o yaml` writes it, or itself.
-fn items(document: &Node) -> Vec<&Node> {
-    let is_list = document.get("kind").and_then(Node::text).is_some_and(|kind| kind.ends_with("List"));
-    match document.get("items").map(|items| &items.value) {
-        Some(Value::List { items, .. }) if is_list => items.iter().collect(),
-        _ => vec![document],
-    }
-}
-
 /// A hint about a line near `line` with whitespace that YAML does not accept: a tab in its indentation, or a no-break space.
-fn invalid_whitespace(yaml: &str, line: usize) -> Option<String> {
+pub(crate) fn invalid_whitespace(yaml: &str, line: usize) -> Option<String> {
     let mut near = yaml.lines().enumerate().skip(line.saturating_sub(2)).take(3);
     near.find_map(|(at, text)| {
         let what = if text.trim_start_matches(' ').starts_with('\t') {
@@ -180,12 +172,6 @@ fn invalid_whitespace(yaml: &str, line: usize) -> Option<String> {
         };
         Some(format!("line {} {what}: YAML accepts only ordinary spaces", at + 1))
     })
-}
-
-fn is_ours(document: &Node) -> bool {
-    let text = |key| document.get(key).and_then(Node::text);
-    text("kind").is_some_and(|kind| kind.eq_ignore_ascii_case(KIND))
-        || text("apiVersion").is_some_and(|v| v.starts_with("tiderace.dev/"))
 }
 
 fn check_version(node: &Node, problems: &mut Problems<'_>) {

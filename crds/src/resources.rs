@@ -29,6 +29,32 @@ impl Cores {
     }
 }
 
+/// An amount of CPU time: `100m` or `"0.1"` for a tenth of a core.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CpuAmount {
+    text: String,
+    millicores: u32,
+}
+
+impl CpuAmount {
+    const PATTERN: &'static str = "^([1-9][0-9]{0,6}m|[1-9][0-9]{0,3}([.][0-9]{1,3})?|0[.][0-9]{0,2}[1-9]0{0,2})$";
+
+    /// Parses an amount; `None` if it is malformed, zero, or no whole number of millicores.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_plain = text.strip_suffix('m').unwrap_or(text).bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        let (amount, parts) = quantity::fraction(text).filter(|_| is_plain)?;
+        let millicores = u32::try_from(amount * 1000 / parts).ok()?;
+        (millicores > 0 && amount * 1000 % parts == 0).then(|| Self { text: text.to_owned(), millicores })
+    }
+
+    /// In thousandths of a core.
+    #[must_use]
+    pub fn millicores(&self) -> u32 {
+        self.millicores
+    }
+}
+
 /// An amount of memory: `8Gi`, `512Mi`, `1.5G`, or bytes. Suffixes as in Kubernetes: `Ki Mi Gi Ti` are powers of 1024, `k M G T` of 1000.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemorySize {
@@ -67,6 +93,12 @@ impl fmt::Display for Cores {
     }
 }
 
+impl fmt::Display for CpuAmount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
 impl fmt::Display for MemorySize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
@@ -74,6 +106,12 @@ impl fmt::Display for MemorySize {
 }
 
 impl Serialize for Cores {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl Serialize for CpuAmount {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
@@ -118,6 +156,12 @@ impl<'de> Deserialize<'de> for Cores {
     }
 }
 
+impl<'de> Deserialize<'de> for CpuAmount {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TextOrNumber { expected: "an amount of CPU such as 100m", parse: Self::parse })
+    }
+}
+
 impl<'de> Deserialize<'de> for MemorySize {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(TextOrNumber { expected: "an amount of memory such as 8Gi", parse: Self::parse })
@@ -137,6 +181,23 @@ impl JsonSchema for Cores {
         json_schema!({
             "x-kubernetes-int-or-string": true,
             "minimum": 1, "maximum": Self::MAX, "maxLength": 4, "pattern": "^[1-9][0-9]{0,3}$",
+        })
+    }
+}
+
+impl JsonSchema for CpuAmount {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "CpuAmount".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "x-kubernetes-int-or-string": true,
+            "minimum": 1, "maximum": Cores::MAX, "maxLength": 8, "pattern": Self::PATTERN,
         })
     }
 }
@@ -173,6 +234,13 @@ mod tests {
         for text in ["", "8gi", "Gi", "-1", "1.2.3", "0", "0.0001Ki", "999999999999999Ti", "1e3", "٣", "1.", ".5"] {
             assert_eq!(MemorySize::parse(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn a_cpu_amount_is_a_positive_number_of_millicores() {
+        let millicores = |text| CpuAmount::parse(text).map(|amount| amount.millicores());
+        assert_eq!(["100m", "0.25", "2", "1.5"].map(millicores), [100, 250, 2000, 1500].map(Some));
+        assert_eq!(["", "0", "0m", "0.0001", "0.5m", "1Ki", "1e3", "-1", "m"].map(millicores), [None; 9]);
     }
 
     #[test]

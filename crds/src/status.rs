@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::v1::StateOutcome;
 use crate::autoscale::AutoscaleStatus;
+use crate::rollout::{Defaults, Rollout, defaults_schema};
 use crate::serving::ServingStatus;
 use crate::state_status::{Advice, HistoryEntry, Order, StateStatus};
 use crate::workers_status::WorkersStatus;
@@ -118,6 +119,15 @@ pub struct StreamingJobStatus {
     /// Where clients connect, if `spec.serving` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<ServingStatus>,
+
+    /// The operator's defaults for this job: first those that its next change takes, then those of revisions that are in use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "defaults_schema")]
+    pub defaults: Vec<Defaults>,
+
+    /// A new default image, new defaults or changed includes that the job does not run with yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Rollout>,
 
     /// Ready, Running and PlanValid are always present. The others, such as Reconciling and Stalled, are present only while True.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

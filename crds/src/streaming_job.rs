@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::autoscale::Autoscale;
-use crate::resources::{Cores, MemorySize};
+use crate::resources::{Cores, CpuAmount, MemorySize};
 use crate::serving::ServingSpec;
 use crate::sql::{ConfigMapKey, Sql};
 use crate::state_spec::{RestoreFrom, SnapshotSettings};
@@ -281,6 +281,14 @@ impl StreamingJobSpec {
         self.resources.as_ref()?.ephemeral_storage.as_ref()
     }
 
+    /// `resources.cpuRequest`, if it is less than the worker's cores.
+    #[must_use]
+    pub fn shared_cpu(&self) -> Option<&CpuAmount> {
+        let resources = self.resources.as_ref()?;
+        let cores = resources.cpu.map_or(1, Cores::count);
+        resources.cpu_request.as_ref().filter(|request| (request.millicores() as usize) < cores * 1000)
+    }
+
     /// Whether a snapshot is taken when the job is deleted.
     #[must_use]
     pub fn has_final_snapshot(&self) -> bool {
@@ -394,8 +402,12 @@ pub struct Resources {
     /// Number of cores, an integer. Defaults to 1 in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Cores>,
+    /// The CPU that is reserved for a worker, such as `100m`, so that small jobs share cores. `cpu` remains its limit and its
+    /// number of threads. Defaults to `cpu`. Cluster only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_request: Option<CpuAmount>,
     /// An amount such as `8Gi` or `512Mi`. For `tiderace run`, the limit on state in memory. In a cluster, the memory of the
-    /// worker's container, part of which holds state: at least 128Mi, and 1Gi by default.
+    /// worker's container, part of which holds state: at least 96Mi, and 1Gi by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemorySize>,
     /// The worker's share of its node's disk, such as `10Gi`. Without `storage`, state that exceeds memory spills there. Cluster

@@ -11,12 +11,19 @@ use crate::admin::{CORES_MAX, WORKERS_MAX};
 use crate::v1alpha1::{Autoscale, Cores, NetworkPolicyMode, StreamingJobSpec, UpgradeMode};
 
 /// The minimum memory of a worker's container. The process itself takes about half of it before the first row.
-const MEMORY_BYTES_MIN: u64 = 128 << 20;
+const MEMORY_BYTES_MIN: u64 = 96 << 20;
 
 /// Why `spec` can't run in a cluster, and what to change; `None` if it is valid.
 #[must_use]
 pub fn invalid(spec: &StreamingJobSpec) -> Option<String> {
-    invalid_workers(spec).or_else(|| invalid_state(spec)).or_else(|| invalid_serving(spec)).or_else(|| invalid_memory(spec))
+    [invalid_workers, invalid_state, invalid_serving, invalid_memory, invalid_cpu].iter().find_map(|check| check(spec))
+}
+
+fn invalid_cpu(spec: &StreamingJobSpec) -> Option<String> {
+    let resources = spec.resources.as_ref()?;
+    let cores = resources.cpu.map_or(1, Cores::count);
+    let request = resources.cpu_request.as_ref().filter(|request| request.millicores() as usize > cores * 1000)?;
+    Some(format!("spec.resources.cpuRequest is {request}, more than resources.cpu ({cores})"))
 }
 
 fn invalid_workers(spec: &StreamingJobSpec) -> Option<String> {
@@ -151,7 +158,7 @@ mod tests {
         };
 
         assert_eq!(error(json!({})), None);
-        assert_eq!(error(json!({"resources": {"memory": "128Mi"}})), None);
+        assert_eq!(error(json!({"resources": {"memory": "96Mi", "cpuRequest": 1}})), None);
         assert_eq!(error(json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 8}})), None);
         assert_eq!(error(json!({"replicas": 2, "autoscale": {"maxReplicas": 1}})), None);
 
@@ -188,7 +195,8 @@ mod tests {
             (json!({"serving": {"allowFrom": [{"podSelector": {}}]}, "networkPolicy": {"mode": "Disabled"}}), "has no effect"),
             (json!({"resources": {"memory": "1"}}), "spec.resources.memory is 1:"),
             (json!({"resources": {"memory": 8}}), "spec.resources.memory is 8:"),
-            (json!({"resources": {"memory": "127Mi"}}), "at least 128Mi"),
+            (json!({"resources": {"memory": "95Mi"}}), "at least 96Mi"),
+            (json!({"resources": {"cpu": 2, "cpuRequest": "2001m"}}), "cpuRequest is 2001m, more than resources.cpu (2)"),
         ] {
             assert!(error(more.clone()).unwrap().contains(field), "{more}");
         }

@@ -70,6 +70,8 @@ pub struct Config {
     pub failover_timeout: Option<Duration>,
     /// Whether cores may be pinned to CPUs.
     pub pin: bool,
+    /// Whether other processes use the same CPUs. Cores then neither pin nor spin, and throttling is measured.
+    pub shares_cores: bool,
 }
 
 /// For a job with `spec.serving`.
@@ -128,6 +130,7 @@ impl Default for Config {
             link_timeout: None,
             failover_timeout: None,
             pin: true,
+            shares_cores: false,
         }
     }
 }

@@ -63,7 +63,7 @@ impl Membership {
 
         let link_timeout = config.link_timeout;
         let failover_timeout = config.failover_timeout;
-        let pin = config.pin;
+        let pin = config.pin && !config.shares_cores;
         Ok(Self { ordinal, workers, pods, peers, link_timeout, failover_timeout, pin })
     }
 

@@ -187,6 +187,9 @@ impl<'a> Setup<'a> {
         let options =
             RunOptions { checkpoints, pin: membership.pin, has_run, ..pod_options(&plan, file, config, cores, budget_bytes) };
         orders.transfer.set_prefetch_options(options.clone());
+        if config.shares_cores {
+            host.measure_throttling();
+        }
 
         let may_outlive_job =
             |directory: PathBuf| is_remote(&directory) || file.folders.as_ref().is_none_or(|all| all.may_outlive_job(&directory));
@@ -291,7 +294,11 @@ pub(crate) fn be_spare(host: &Host, file: &JobFile, config: &Config, orders: &Or
 /// The options of a job without checkpoints.
 fn pod_options(plan: &JobPlan, file: &JobFile, config: &Config, cores: usize, memory_bytes: usize) -> RunOptions {
     crate::job::machine::fit_pages_to(&plan.graph);
-    let options = job_options(plan, &file.name, cores, file.max_parallelism);
+    let mut options = job_options(plan, &file.name, cores, file.max_parallelism);
+    if config.shares_cores {
+        options.tuning.spin = Some(Duration::ZERO);
+    }
+
     let state_directory = options.state_directory.as_ref().map(|directory| config.work_directory.join(directory));
     RunOptions { memory_bytes, state_directory, ..options }
 }

@@ -107,6 +107,7 @@ fn config_of(arguments: ServeArgs) -> Config {
         link_timeout: arguments.link_timeout,
         failover_timeout: arguments.failover_timeout,
         pin: !arguments.pinning.no_pin,
+        shares_cores: arguments.shares_cores,
     };
 
     // The default suits only a pod.

@@ -53,7 +53,7 @@ crate::mirror! {
 crate::mirror! {
     #[derive(Clone, Debug, PartialEq, Default)]
     struct Resources => v1alpha1::Resources { cpu: Option<Cores>, memory: Option<MemorySize>, }
-    with { ephemeral_storage: None, }
+    with { cpu_request: None, ephemeral_storage: None, }
 }
 
 crate::mirror! {
@@ -120,7 +120,7 @@ crate::mirror! {
     }
     with {
         workers: v1alpha1::WorkersStatus::default(), state: v1alpha1::StateStatus::default(), history: Vec::new(), advice: None,
-        autoscale: None, serving: None,
+        autoscale: None, serving: None, defaults: Vec::new(), rollout: None,
     }
 }
 

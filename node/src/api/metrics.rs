@@ -88,6 +88,7 @@ metrics! {
     CORES = Gauge "tiderace_cores" [] "Cores of this worker.";
     CORE_BUSY = Counter "tiderace_core_busy_seconds_total" ["core"] "Time a core spent working.";
     CORE_IDLE = Counter "tiderace_core_idle_seconds_total" ["core"] "Time a core spent idle.";
+    THROTTLED = Counter "tiderace_throttled_seconds_total" [] "Time in which a core had work, but other processes had the CPU; the mean of the cores. Absent unless the worker shares its cores.";
     CORE_TURN = Gauge "tiderace_core_longest_turn_seconds" ["core"] "Longest time a core has worked without polling its queues and timers.";
     STATE = Gauge "tiderace_state_bytes" ["core"] "Size of a core's state in memory.";
     STATE_BUDGET = Gauge "tiderace_state_budget_bytes" ["core"] "Memory limit for a core's state; a job that exceeds it fails with TR-2009, unless it has a `state.directory`.";
@@ -245,6 +246,9 @@ pub(crate) fn render(facts: &Facts<'_>) -> prometheus::Result<String> {
     if let Some(host) = facts.host {
         job(&page, host)?;
         serving(&page, host)?;
+        if let Some(time) = host.throttled_time() {
+            page.set(THROTTLED, &[], time.as_secs_f64())?;
+        }
     }
 
     page.text()

@@ -9,6 +9,7 @@ mod serving;
 mod status;
 pub(crate) mod tally;
 mod threads;
+mod throttling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -34,6 +35,7 @@ use self::retry::Retry;
 pub(crate) use self::status::watermark_us;
 use self::tally::{Load, Tally};
 use self::threads::Threads;
+use self::throttling::Throttling;
 pub(crate) use crate::clock::now_ms;
 use crate::job::connector_status::{ConnectorReport, gist, with_other_waits};
 use crate::job::slots::Slots;
@@ -159,6 +161,8 @@ struct Facts {
     /// Those of the current run, by name.
     sources: Vec<(String, SourceRef)>,
     load: Load,
+    /// Only a worker that shares its cores has it.
+    throttling: Option<Throttling>,
     refusals: Refusals,
     /// The status of a job that ended in an earlier process.
     before: Option<StatusReply>,

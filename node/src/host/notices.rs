@@ -37,7 +37,7 @@ pub(crate) struct Notices {
     pub unserved_views: Vec<String>,
     /// How the tables of a copied database have changed. It lasts until the end of the deploy epoch.
     pub changed_tables: Option<String>,
-    /// What the workers lack for their copies, or for a failover.
+    /// What the workers lack for their copies or for a failover, and whether this one lacks CPU time.
     pub shortages: Vec<Notice>,
     /// How many current copies each worker's state has.
     copies: Vec<u32>,

@@ -14,6 +14,7 @@ use tracing::field::Empty;
 use tracing::span::EnteredSpan;
 
 use super::cluster_status::{cluster_status, shortages};
+use super::throttling::Throttling;
 use super::{Host, lock, now_ms};
 use crate::job::connector_status::{self, Waits, gist};
 use crate::job::counters::without_state;
@@ -24,6 +25,10 @@ use crate::volume::exceptions::Refused;
 
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
 const FIRST_EPOCH_WAIT: Duration = Duration::from_secs(1);
+/// How often a run is looked at, and how often after so many polls without a row. This is a third of what an idle job costs.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const QUIET_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const QUIET_POLLS: u32 = 50;
 /// The minimum interval between log lines about refused rows, per node and cause.
 const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -109,6 +114,9 @@ struct Reported {
     waits: Waits,
     awaited: Option<String>,
     available_bytes: Option<u64>,
+    /// The rows that its nodes have taken, and how many polls in a row have found no more.
+    rows: u64,
+    quiet_polls: u32,
     /// Only worker 0 has one.
     tables: Option<TableWatch>,
 }
@@ -231,18 +239,28 @@ impl Events for Reporter<'_> {
             lock(&host.facts).notices.observe_copies(workers.iter().map(PeerStatus::copies).collect());
         }
 
-        let shortages = shortages(self.group);
+        let mut shortages = shortages(self.group);
+        shortages.extend(lock(&host.facts).throttling.as_ref().and_then(Throttling::notice));
         lock(&host.facts).notices.shortages = shortages;
         host.observe(job, &mut self.run.refused);
 
+        let progress = job.progress();
+        let rows = progress.nodes.iter().map(|node| node.rows_in).sum();
+        let is_quiet = host.state() == WorkerState::Running && std::mem::replace(&mut self.run.rows, rows) == rows;
+        self.run.quiet_polls = if is_quiet { self.run.quiet_polls.saturating_add(1) } else { 0 };
+
         let for_secrets = || lock(&host.facts).retry.as_mut()?.end_for_new_secrets(&connectors);
         let for_memory =
-            || pod_memory::filled_by_state(&job.progress().cores, machine::memory_held_bytes()?, self.run.available_bytes?);
+            || pod_memory::filled_by_state(&progress.cores, machine::memory_held_bytes()?, self.run.available_bytes?);
         let end = (!host.is_asked_to_stop()).then(for_secrets).flatten();
         let spill_or_fail = |error: Diagnostic| {
             if self.group.start_spilling() { RunEnd::Interrupted(error.message) } else { RunEnd::Failed(error) }
         };
         end.or_else(|| for_memory().map(spill_or_fail)).or_else(|| host.end_for_views(self.group.ordinal, job))
+    }
+
+    fn wait(&mut self, pause: &dyn Fn(Duration)) {
+        pause(if self.run.quiet_polls < QUIET_POLLS { POLL_INTERVAL } else { QUIET_POLL_INTERVAL });
     }
 
     fn settled(&mut self, run: &Run) {
@@ -354,6 +372,9 @@ impl Host {
         let Some(progress) = &tally.progress else { return };
         self.note_connectors(job, progress.sources().map(|node| node.rows_in).sum());
         lock(&self.facts).load.observe(progress);
+        if let Some(throttling) = &mut lock(&self.facts).throttling {
+            throttling.observe(&progress.cores);
+        }
 
         let news = lock(&self.exceptions).observe(progress, now_ms());
         logged.retain(|(_, at)| at.elapsed() < REFUSED_LOG_INTERVAL);

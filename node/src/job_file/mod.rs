@@ -1,6 +1,7 @@
 //! Reads a job: a manifest or bare SQL, from a file or stdin, and remembers the location of its SQL.
 
 pub mod pod_folders;
+mod several;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,11 +9,12 @@ use std::ops::Range;
 use std::path::Path;
 
 use tiderace_crds::v1alpha1::{ConfigMapKey, Cores, Manifest, MemorySize, ServingSpec};
-use tiderace_crds::{include, validation};
+use tiderace_crds::{ManifestError, include, validation};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
 use self::pod_folders::PodFolders;
+pub use self::several::{JobText, Jobs};
 
 /// The largest job file that is read.
 pub const JOB_BYTES_MAX: u64 = 16 << 20;
@@ -95,21 +97,20 @@ impl JobFile {
     /// Reads `path`; `-` is stdin, where a text that looks like a manifest is parsed as one. A folder holds `job.yaml`, and
     /// `job.sql` with the statements if the manifest takes them from a ConfigMap.
     pub fn read(path: &Path) -> Result<Self, Unusable> {
-        if path.is_dir() {
-            let (source, _) = read_text(&path.join(MANIFEST_FILE))?;
-            let sql = path.join(SQL_FILE);
-            let sql = if sql.exists() { Some(read_text(&sql)?.0) } else { None };
-            return Self::parse(source, sql, Some(path));
-        }
+        JobText::read(path)?.job()
+    }
 
-        let (source, is_manifest) = read_text(path)?;
+    fn read_folder(path: &Path) -> Result<Self, Unusable> {
+        let (source, _) = read_text(&path.join(MANIFEST_FILE))?;
+        let sql = path.join(SQL_FILE);
+        let sql = if sql.exists() { Some(read_text(&sql)?.0) } else { None };
+        Self::parse(source, sql, Some(path))
+    }
+
+    fn of_sql_file(path: &Path, source: &SourceText) -> Self {
         let is_stdin = path == Path::new("-");
-        if is_manifest {
-            return Self::parse(source, None, path.parent());
-        }
-
         let stem = path.file_stem().and_then(|s| s.to_str()).filter(|_| !is_stdin).unwrap_or("job");
-        Ok(Self { source: source.clone(), ..Self::of_sql(stem, &source.text, MAX_PARALLELISM_DEFAULT) })
+        Self { source: source.clone(), ..Self::of_sql(stem, &source.text, MAX_PARALLELISM_DEFAULT) }
     }
 
     /// A job of bare SQL.
@@ -149,15 +150,19 @@ impl JobFile {
 
     /// Included files are looked for near `folder`.
     fn parse(source: SourceText, statements: Option<SourceText>, folder: Option<&Path>) -> Result<Self, Unusable> {
+        let manifest = Manifest::parse(&source.text).map_err(|error| invalid_manifest(&source, error))?;
+        Self::of_manifest(manifest, source, statements, folder)
+    }
+
+    fn of_manifest(
+        manifest: Manifest,
+        source: SourceText,
+        statements: Option<SourceText>,
+        folder: Option<&Path>,
+    ) -> Result<Self, Unusable> {
         let refuse = |diagnostics: Vec<Diagnostic>| Unusable { diagnostics: Diagnostics(diagnostics), source: source.clone() };
-        let manifest = Manifest::parse(&source.text).map_err(|error| {
-            let diagnostics = error.problems.into_iter().map(|problem| {
-                let mut one = Diagnostic::new(Code::InvalidManifest, problem.message);
-                one.hint = problem.hint;
-                one.at(problem.place.map(|place| word_at(&source.text, place.offset(&source.text))))
-            });
-            refuse(diagnostics.collect())
-        })?;
+        let in_file = manifest.job.spec.sql.config_map_key_ref.as_ref().zip(manifest.statements);
+        let statements = statements.or(in_file.map(|(at, text)| SourceText { name: format!("{}/{}", at.name, at.key), text }));
 
         let place = word_at(&source.text, manifest.sql_position.offset(&source.text));
         let is_joined = |text: &str| include::split(text).1 > 0;
@@ -178,7 +183,7 @@ impl JobFile {
                         "spec.sql.configMapKeyRef refers to a ConfigMap, which cannot be read outside a cluster",
                     )
                     .at(place)
-                    .hint("put the statements into spec.sql.inline, or run them from a .sql file"),
+                    .hint("add the ConfigMap to the manifest's file, or put the statements into spec.sql.inline"),
                 ]));
             }
         };
@@ -282,6 +287,15 @@ impl JobFile {
 const MAX_PARALLELISM_DEFAULT: u32 = 256;
 const MANIFEST_FILE: &str = "job.yaml";
 const SQL_FILE: &str = "job.sql";
+
+fn invalid_manifest(source: &SourceText, error: ManifestError) -> Unusable {
+    let diagnostics = error.problems.into_iter().map(|problem| {
+        let mut one = Diagnostic::new(Code::InvalidManifest, problem.message);
+        one.hint = problem.hint;
+        one.at(problem.place.map(|place| word_at(&source.text, place.offset(&source.text))))
+    });
+    Unusable { diagnostics: Diagnostics(diagnostics.collect()), source: source.clone() }
+}
 
 /// The file that stands for a ConfigMap's key outside a cluster.
 fn included_file(ConfigMapKey { name, key }: &ConfigMapKey, folder: Option<&Path>) -> Result<std::path::PathBuf, Diagnostic> {

@@ -489,6 +489,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "NAME", env = admin::ZONE_VARIABLE, hide_env = true)]
     pub zone: Option<String>,
 
+    /// Other jobs use the same CPUs: neither pin nor spin, and report throttling
+    #[arg(long, env = admin::SHARES_CORES_VARIABLE, hide_env = true, value_parser = clap::builder::FalseyValueParser::new())]
+    pub shares_cores: bool,
+
     #[command(flatten)]
     pub serving: ServingArgs,
 

@@ -84,7 +84,8 @@ pub(super) const CHECK: &str = "\
 Examples:
   tiderace check job.yaml
   tiderace check job.sql -D input=/data/bids --log json
-  tiderace check job.yaml --format json | jq .errors";
+  tiderace check job.yaml --format json | jq .errors
+  kustomize build | tiderace check -            check all jobs, with the ConfigMaps that they name";
 
 pub(super) const SERVE: &str = "\
 Examples:

@@ -11,21 +11,17 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
-use tiderace_engine::runtime::graph::Role;
-use tiderace_node::job::planning::{self, Demand};
-use tiderace_node::job::{checkpoints, machine, plan_check};
+use tiderace_node::job::planning;
 use tiderace_node::job_file::JobFile;
-use tiderace_node::termination;
 
 use self::command::{Cli, Command, InspectSubject};
-use crate::args::{self, CheckCommand, CheckFormat, ExplainArgs, JobArgs, LogFormat, PlanFormat};
+use crate::args::{self, ExplainArgs, JobArgs, LogFormat, PlanFormat};
 use crate::exit::{Exit, Outcome};
 use crate::job::given;
 use crate::job::{check, drop_slots};
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::plan_picture;
-use crate::output::progress::counted;
 use crate::output::report::Located;
 use crate::reference::{error_pages, listing};
 use crate::{diff, inspect, job_test, query, reader, run, savepoint, serve, snapshot_commands, top, workers};
@@ -81,7 +77,7 @@ impl Console {
             Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
             Command::Schema(arguments) => query::schema::run(self, &arguments),
-            Command::Check(arguments) => self.check(&arguments),
+            Command::Check(arguments) => check::run(self, &arguments),
             Command::Explain(arguments) => self.explain(&arguments),
             Command::Diff(arguments) => diff::run(self, &arguments),
             Command::Savepoint(arguments) => savepoint::run(self, &arguments),
@@ -137,52 +133,6 @@ impl Console {
         }
     }
 
-    fn check(&self, arguments: &CheckCommand) -> Exit {
-        if arguments.check.format == CheckFormat::Json {
-            return self.check_as_json(arguments);
-        }
-
-        match self.plan(&arguments.check.job, false) {
-            Ok((file, plan)) => {
-                let given = given::to_plan(&arguments.check.job, &file);
-                if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
-                    return self.refuse_alone(error);
-                }
-
-                let of_storage = Vec::from_iter(
-                    checkpoints::changed_meaning(&plan, &file).into_iter().chain(checkpoints::too_many_copies(&file)),
-                );
-                let of_operator = Vec::from_iter(plan_check::refused_by_operator(&file));
-                let notes = [of_operator, plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
-                for note in &plan_check::notes(&notes, &file) {
-                    self.info(note);
-                }
-
-                let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
-                let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
-                let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");
-                let nodes = counted(plan.graph.nodes.len() as u64, "node");
-                self.info(&format!("{}: no errors; {sources}, {sinks}, {nodes}", file.source.name));
-                Exit::Success
-            }
-            Err(exit) => exit,
-        }
-    }
-
-    /// Always prints one line of JSON, even on errors: the caller is a program that can't read stderr.
-    fn check_as_json(&self, arguments: &CheckCommand) -> Exit {
-        let reply = check::check(arguments);
-        if let Some(path) = &arguments.check.termination_log {
-            termination::write_plan_check(path, &reply);
-        }
-
-        let valid = reply.valid;
-        match self.rows(&format!("{}\n", plan_check::to_json(&reply))) {
-            Exit::Success if !valid => Exit::UserError,
-            exit => exit,
-        }
-    }
-
     fn explain(&self, arguments: &ExplainArgs) -> Exit {
         let (file, plan) = match self.plan(&arguments.job, arguments.trace) {
             Ok(planned) => planned,
@@ -204,13 +154,7 @@ impl Console {
 
     fn plan(&self, arguments: &JobArgs, prints_trace: bool) -> Result<(JobFile, JobPlan), Exit> {
         let file = self.read(arguments)?;
-        let cores = if file.replicas > 1 {
-            // The plan is for the cluster, whatever this machine has.
-            arguments.cores.map_or_else(|| plan_check::planned_cores(&file), usize::from)
-        } else {
-            Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?.cores
-        };
-
+        let cores = given::cores_to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
         let given = given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
         if prints_trace {
             // Errors are reported below, along with those of the checks for several workers.

@@ -1,5 +1,7 @@
 //! `tiderace diff`: says what a start with edited SQL would do to the state of each operator. It changes nothing.
 
+mod several;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -10,7 +12,7 @@ use tiderace_engine::runtime::remote::{LocalCopy, is_remote};
 use tiderace_engine::runtime::restore::{Shape, StoredCheckpoint};
 use tiderace_node::job::planning::{self, Demand, Given};
 use tiderace_node::job::{machine, plan_check};
-use tiderace_node::job_file::JobFile;
+use tiderace_node::job_file::{JobFile, JobText};
 
 use crate::args::restore::ConsentArgs;
 use crate::args::{CheckFormat, JobArgs};
@@ -29,6 +31,7 @@ Examples:
   tiderace diff checkpoints job.sql --previous old.sql
                                                 the same for checkpoints of Tiderace 0.1.0, which lack their SQL
   tiderace diff savepoint job.sql --format json | jq .operators
+  kustomize build | tiderace diff main.yaml -   compare many jobs, paired by namespace and name
 
 Verdicts:
   keep      the state is used as it is
@@ -67,15 +70,29 @@ pub(crate) struct DiffArgs {
 
 /// Runs the command.
 pub(crate) fn run(console: &Console, arguments: &DiffArgs) -> Exit {
-    let comparison = match Comparison::of(console, arguments) {
-        Ok(comparison) => comparison,
-        Err(exit) => return exit,
-    };
+    compare(console, arguments).unwrap_or_else(|exit| exit)
+}
+
+fn compare(console: &Console, arguments: &DiffArgs) -> Result<Exit, Exit> {
+    let refuse = |unusable| console.refuse_file(&unusable);
+    let new = JobText::read(&arguments.new.job).map_err(refuse)?;
+    let old = (!holds_state(&arguments.old)).then(|| JobText::read(&arguments.old)).transpose().map_err(refuse)?;
+    if let Some(old) = &old
+        && let Some(new) = new.jobs().map_err(refuse)?
+        && let Some(old) = old.jobs().map_err(refuse)?
+        && old.names.len().max(new.names.len()) > 1
+    {
+        return Ok(several::run(console, arguments, &old, &new));
+    }
+
+    let new = new.job().map_err(refuse)?;
+    let old = old.map(|old| old.job()).transpose().map_err(refuse)?;
+    let comparison = Comparison::of(console, arguments, new, old)?;
     let written = match arguments.format {
         CheckFormat::Json => console.rows(&format!("{:#}\n", comparison.json())),
         CheckFormat::Text => comparison.print(console, arguments.consent.allow_dropped_state.is_some()),
     };
-    if written == Exit::Success && comparison.refusal.is_some() { Exit::UserError } else { written }
+    Ok(if written == Exit::Success && comparison.refusal.is_some() { Exit::UserError } else { written })
 }
 
 /// Opens a checkpoint directory or a savepoint for reading. The copy must be kept while the checkpoint is read.
@@ -105,9 +122,9 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn of(console: &Console, arguments: &DiffArgs) -> Result<Self, Exit> {
+    /// Without an `old` job, `arguments` name its checkpoints.
+    fn of(console: &Console, arguments: &DiffArgs, file: JobFile, old: Option<JobFile>) -> Result<Self, Exit> {
         let alone = |error| console.refuse_alone(error);
-        let file = console.read(&arguments.new)?;
         let given = given::to_plan(&arguments.new, &file).map_err(alone)?;
         let shape = shape_of(arguments, &file).map_err(alone)?;
         let in_new = |errors: Diagnostics| console.refuse(&Located::in_sql(&errors, &file), &errors);
@@ -115,15 +132,15 @@ impl Comparison {
         let mut options = RestoreOptions::default();
         options.allow_dropped_state.clone_from(&arguments.consent.allow_dropped_state);
 
-        let (restore, stored): (RestorePlan, _) = if holds_state(&arguments.old) {
+        let (restore, stored): (RestorePlan, _) = if let Some(old) = &old {
+            (planner.diff(&file.sql, &old_job(console, arguments, old, shape.cores)?).map_err(in_new)?, None)
+        } else {
             let (copy, stored) = open_stored(console, &arguments.old).map_err(alone)?;
             let previous = arguments.consent.previous.as_deref().map(|path| previous_job(path, &given, stored.shape().cores));
             options.previous = previous.transpose().map_err(alone)?;
             options.is_savepoint = copy.is_savepoint();
             let restore = planner.plan_restore(&file.sql, planner.plan(&file.sql), Some(&stored), &options);
             (restore.map_err(in_new)?, Some((stored.version(), stored.shape())))
-        } else {
-            (planner.diff(&file.sql, &old_job(console, arguments, shape.cores)?).map_err(in_new)?, None)
         };
         let fits_workers = || if shape.workers > 1 { planning::check_workers(&restore.plan) } else { Ok(()) };
         let refusal = fits_workers().and_then(|()| restore.check(&options)).err();
@@ -230,17 +247,15 @@ fn shape_of(arguments: &DiffArgs, file: &JobFile) -> Result<Shape, Diagnostic> {
     Ok(Shape::new(workers, workers * cores, file.max_parallelism))
 }
 
-/// Reads the old job's file. It is planned here once, so that its errors are shown in its own text.
-fn old_job(console: &Console, arguments: &DiffArgs, cores: usize) -> Result<PreviousJob, Exit> {
+/// The old job is planned here once, so that its errors are shown in its own text.
+fn old_job(console: &Console, arguments: &DiffArgs, file: &JobFile, cores: usize) -> Result<PreviousJob, Exit> {
     if arguments.consent.previous.is_some() {
         let message = format!("--previous applies only to checkpoints, but {} is a job's file", arguments.old.display());
         return Err(console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove --previous")));
     }
 
-    let old = JobArgs { job: arguments.old.clone(), ..arguments.new.clone() };
-    let file = console.read(&old)?;
-    let given = given::to_plan(&old, &file).map_err(|error| console.refuse_alone(error))?;
-    let planner = planning::planner(&file, &given, cores);
-    planner.plan(&file.sql).map_err(|errors| console.refuse(&Located::in_sql(&errors, &file), &errors))?;
+    let given = given::to_plan(&arguments.new, file).map_err(|error| console.refuse_alone(error))?;
+    let planner = planning::planner(file, &given, cores);
+    planner.plan(&file.sql).map_err(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))?;
     Ok(PreviousJob::new(planner, &file.sql))
 }

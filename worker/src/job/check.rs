@@ -1,34 +1,147 @@
-//! The reply of `tiderace check --format json`.
+//! `tiderace check`: plans one job, or all jobs of a file.
 
-use tiderace_crds::admin::Problem;
+use serde_json::json;
 use tiderace_crds::admin::v1::PlanCheckReply;
-use tiderace_node::job::plan_check::{check_file, problem, problems_of, refused};
+use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::runtime::graph::Role;
+use tiderace_node::job::plan_check::{self, check_file, problem, problems_of, refused};
 use tiderace_node::job::state_diff::Previous;
-use tiderace_node::job_file::JobFile;
+use tiderace_node::job::{checkpoints, planning};
+use tiderace_node::job_file::{JobFile, JobText, Jobs, Unusable};
+use tiderace_node::termination;
 
 use super::given;
-use crate::args::CheckCommand;
+use crate::args::{CheckCommand, CheckFormat, JobArgs};
+use crate::exit::Exit;
+use crate::output::console::Console;
+use crate::output::layout::printable;
+use crate::output::progress::counted;
+use crate::output::report::Located;
 
-/// Checks the job that the command line names.
-pub(crate) fn check(arguments: &CheckCommand) -> PlanCheckReply {
-    check_arguments(arguments).unwrap_or_else(refused)
+/// Runs the command.
+pub(crate) fn run(console: &Console, arguments: &CheckCommand) -> Exit {
+    let job = &arguments.check.job;
+    let text = JobText::read(&job.job);
+    if let Ok(text) = &text
+        && let Ok(Some(jobs)) = text.jobs()
+        && jobs.names.len() > 1
+    {
+        return match arguments.check.format {
+            _ if arguments.check.termination_log.is_some() => {
+                let message = "--termination-log holds the result of one job, but the file has several";
+                console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove the flag"))
+            }
+            CheckFormat::Text => several_as_text(console, job, &jobs),
+            CheckFormat::Json => several_as_json(console, job, &jobs),
+        };
+    }
+
+    let file = text.and_then(|text| text.job());
+    match arguments.check.format {
+        CheckFormat::Text => one_as_text(console, job, file).err().unwrap_or(Exit::Success),
+        CheckFormat::Json => one_as_json(console, arguments, file),
+    }
 }
 
-fn check_arguments(arguments: &CheckCommand) -> Result<PlanCheckReply, Vec<Problem>> {
-    let job = &arguments.check.job;
-    let file = JobFile::read(&job.job).map_err(|unusable| problems_of(&unusable.diagnostics))?;
-    let given = given::to_plan(job, &file).map_err(|error| vec![problem(&error, None)])?;
-    check_file(&file, &given, Previous::read(&arguments.previous_directory, arguments.previous_plan_version))
+fn one_as_text(console: &Console, arguments: &JobArgs, file: Result<JobFile, Unusable>) -> Result<(), Exit> {
+    let file = file.map_err(|unusable| console.refuse_file(&unusable))?;
+    let cores = given::cores_to_plan(arguments, &file).map_err(|error| console.refuse_alone(error))?;
+    let summary = summary(console, arguments, &file, cores)?;
+    console.info(&format!("{}: {summary}", file.source.name));
+    Ok(())
+}
+
+/// Always prints one line of JSON, even on errors: the caller is a program that can't read stderr.
+fn one_as_json(console: &Console, arguments: &CheckCommand, file: Result<JobFile, Unusable>) -> Exit {
+    let previous = Previous::read(&arguments.previous_directory, arguments.previous_plan_version);
+    let reply = file.map_or_else(|unusable| unusable_reply(&unusable), |file| reply(&arguments.check.job, &file, previous));
+    if let Some(path) = &arguments.check.termination_log {
+        termination::write_plan_check(path, &reply);
+    }
+    print_json(console, &plan_check::to_json(&reply), reply.valid)
+}
+
+fn several_as_text(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> Exit {
+    let mut invalid = Vec::new();
+    for (index, name) in jobs.names.iter().enumerate() {
+        let name = printable(&name.to_string());
+        let file = jobs.job(index).map_err(|unusable| console.refuse_file(&unusable));
+        match file.and_then(|file| summary(console, arguments, &file, given::cores_in_cluster(arguments, &file))) {
+            Ok(summary) => console.info(&format!("{name}: {summary}")),
+            Err(_) => {
+                console.info(&format!("{name}: has errors"));
+                invalid.push(name);
+            }
+        }
+    }
+
+    if invalid.is_empty() {
+        console.info(&format!("{} jobs: no errors", jobs.names.len()));
+        return Exit::Success;
+    }
+    console.info(&format!("{} jobs: errors in {}", jobs.names.len(), invalid.join(", ")));
+    Exit::UserError
+}
+
+fn several_as_json(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> Exit {
+    let mut replies = Vec::new();
+    for (index, name) in jobs.names.iter().enumerate() {
+        let reply = jobs.job(index).map_or_else(|unusable| unusable_reply(&unusable), |file| reply(arguments, &file, Ok(None)));
+        let mut reply = json!(reply);
+        reply["namespace"] = json!(name.namespace);
+        reply["name"] = json!(name.name);
+        replies.push(reply);
+    }
+
+    let is_valid = replies.iter().all(|reply| reply["valid"] == true);
+    print_json(console, &json!({"valid": is_valid, "jobs": replies}).to_string(), is_valid)
+}
+
+fn print_json(console: &Console, json: &str, is_valid: bool) -> Exit {
+    match console.rows(&format!("{json}\n")) {
+        Exit::Success if !is_valid => Exit::UserError,
+        exit => exit,
+    }
+}
+
+/// Plans a job, and prints its errors or its notes. Returns what it consists of.
+pub(crate) fn summary(console: &Console, arguments: &JobArgs, file: &JobFile, cores: usize) -> Result<String, Exit> {
+    let given = given::to_plan(arguments, file).map_err(|error| console.refuse_alone(error))?;
+    let plan = planning::plan_for_workers(file, &given, file.replicas, cores)
+        .map_err(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))?;
+    plan_check::check_deployable(&plan, file, &given).map_err(|error| console.refuse_alone(error))?;
+
+    let of_storage =
+        Vec::from_iter(checkpoints::changed_meaning(&plan, file).into_iter().chain(checkpoints::too_many_copies(file)));
+    let of_operator = Vec::from_iter(plan_check::refused_by_operator(file));
+    let notes = [of_operator, plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
+    for note in &plan_check::notes(&notes, file) {
+        console.info(note);
+    }
+
+    let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
+    let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
+    let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");
+    let nodes = counted(plan.graph.nodes.len() as u64, "node");
+    Ok(format!("no errors; {sources}, {sinks}, {nodes}"))
+}
+
+/// What a planner would answer.
+pub(crate) fn reply(arguments: &JobArgs, file: &JobFile, previous: Result<Option<Previous>, Diagnostics>) -> PlanCheckReply {
+    let given = given::to_plan(arguments, file).map_err(|error| vec![problem(&error, None)]);
+    given.and_then(|given| check_file(file, &given, previous)).unwrap_or_else(refused)
+}
+
+fn unusable_reply(unusable: &Unusable) -> PlanCheckReply {
+    refused(problems_of(&unusable.diagnostics))
 }
 
 #[cfg(all(test, feature = "kafka", feature = "postgres"))]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use serde_json::json;
     use tiderace_crds::admin::v1::PlanCheckRequest;
     use tiderace_engine::connect::Secrets;
-    use tiderace_node::job::planning::{self, Given};
-    use tiderace_node::job::{checkpoints, plan_check};
+    use tiderace_node::job::planning::Given;
     use tiderace_node::job_file::SourceText;
 
     use super::*;

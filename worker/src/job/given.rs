@@ -2,8 +2,8 @@
 
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::Result;
-use tiderace_node::job::planning::Given;
-use tiderace_node::job::secret_files;
+use tiderace_node::job::planning::{Demand, Given};
+use tiderace_node::job::{machine, plan_check, secret_files};
 use tiderace_node::job_file::JobFile;
 
 use super::connectors;
@@ -27,4 +27,17 @@ pub(crate) fn to_plan(arguments: &JobArgs, file: &JobFile) -> Result<Given> {
         given.secrets = Secrets::named(file.secret_names.iter().cloned());
     }
     Ok(given)
+}
+
+/// The cores of each worker of a job that is not run.
+pub(crate) fn cores_to_plan(arguments: &JobArgs, file: &JobFile) -> Result<usize> {
+    if file.replicas > 1 {
+        return Ok(cores_in_cluster(arguments, file));
+    }
+    Ok(Demand::decide(file, arguments.cores, machine::cores_available())?.cores)
+}
+
+/// The cores of each worker in a cluster, whatever this machine has.
+pub(crate) fn cores_in_cluster(arguments: &JobArgs, file: &JobFile) -> usize {
+    arguments.cores.map_or_else(|| plan_check::planned_cores(file), usize::from)
 }

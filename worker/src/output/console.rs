@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
-use tiderace_node::job_file::{JobFile, SourceText};
+use tiderace_node::job_file::{JobFile, SourceText, Unusable};
 
 use super::report::{self, Located, Style};
 use crate::args::{JobArgs, LogFormat};
@@ -27,8 +27,12 @@ impl Console {
 
     /// Reads the job's file, or reports why it can't be used.
     pub fn read(&self, arguments: &JobArgs) -> Result<JobFile, Exit> {
-        JobFile::read(&arguments.job)
-            .map_err(|unusable| self.refuse(&Located::in_file(&unusable.diagnostics, &unusable.source), &unusable.diagnostics))
+        JobFile::read(&arguments.job).map_err(|unusable| self.refuse_file(&unusable))
+    }
+
+    /// Prints why a job's file can't be used.
+    pub fn refuse_file(&self, unusable: &Unusable) -> Exit {
+        self.refuse(&Located::in_file(&unusable.diagnostics, &unusable.source), &unusable.diagnostics)
     }
 
     /// Prints an informational message.

@@ -30,6 +30,7 @@ mod s3_store;
 mod savepoints;
 mod serve;
 mod serving;
+mod several_jobs;
 mod shared_definitions;
 mod stopping;
 mod text_files;
