@@ -155,6 +155,17 @@ tests:
       - expr: count by (job_name) (ALERTS{alertname="TideraceReadersUnavailable", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{job_name="short"}', value: 1}]
+  - name: a failed rollout and lasting throttling fire
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_operator_job_rollout{job_namespace="shop", job_name="first", stage="Failed"}', values: "1x25"}
+      - {series: 'tiderace_operator_job_rollout{job_namespace="shop", job_name="later", stage="Waiting"}', values: "1x25"}
+      - {series: 'tiderace_throttled_seconds_total{namespace="shop", pod="starved-0"}', values: "0+30x25"}
+      - {series: 'tiderace_throttled_seconds_total{namespace="shop", pod="fine-0"}', values: "0+3x25"}
+    promql_expr_test:
+      - expr: count by (job_name, pod) (ALERTS{alertname=~"TideraceRolloutHalted|TideraceWorkerThrottled", alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{job_name="first"}', value: 1}, {labels: '{pod="starved-0"}', value: 1}]
   - name: a stalled job fires after a minute
     interval: 1m
     input_series:

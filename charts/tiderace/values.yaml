@@ -22,6 +22,18 @@ defaultUpgradeMode: ""
 
 # Settings for all jobs.
 jobs:
+  # Values for the fields that a job leaves out: resources, template, seccomp, monitoring and restartPolicy. For example
+  # {resources: {cpuRequest: 100m, memory: 256Mi}}. A running job gets new ones with its next edit, or by a rollout.
+  defaults: {}
+  # The same by namespace, such as {ads: {resources: {memory: 1Gi}}}. They take precedence.
+  namespaceDefaults: {}
+  rollout:
+    # How many jobs at a time get a new workerImage, new defaults or changed includes. With 0 there are no rollouts.
+    maxConcurrent: 0
+    # Begin with no further job.
+    paused: false
+  # Labels of jobs that their metrics in the operator and their alerts get, such as [team].
+  metricLabels: []
   # Allow job pods to violate the "restricted" Pod Security Standard if their namespace permits it: host paths, host network,
   # privileged containers, other users. Anyone who can create a StreamingJob can then use these.
   allowPrivilegedPods: false

@@ -20,6 +20,7 @@ mod observability;
 mod obstacles;
 mod owned;
 mod plugin;
+mod rollouts;
 mod rules;
 mod servers;
 mod serving;
@@ -122,6 +123,7 @@ pub const ALL: &[Scenario] = &[
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_volumes) },
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_s3) },
     alone!(state::snapshots_on_azure),
+    Scenario { limit: secs(1200), ..alone!(rollouts::small_jobs_are_patched_a_few_at_a_time) },
     alone!(helm::upgrade_restarts_no_worker),
     alone!(helm::uninstalled_operator_leaves_jobs_running),
 ];

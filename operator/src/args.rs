@@ -6,8 +6,11 @@ use std::path::PathBuf;
 
 use axum::http::Uri;
 use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
-use tiderace_crds::v1alpha1::UpgradeMode;
+use tiderace_crds::v1alpha1::{Defaults, UpgradeMode};
 use tiderace_telemetry::Endpoint;
+
+use crate::controller::rollout::invalid_defaults;
+use crate::metrics::metric_label;
 
 const EXAMPLES: &str = concat!(
     "\
@@ -163,6 +166,40 @@ pub(crate) struct JobDefaults {
     /// Nodes are added on demand, so do not hold a change back until the existing ones have room for all its workers
     #[arg(long)]
     pub node_autoscaler: bool,
+
+    /// Defaults for resources, template, seccomp, monitoring and restartPolicy of all jobs
+    #[arg(long, value_name = "JSON", value_parser = defaults)]
+    pub job_defaults: Option<Defaults>,
+
+    /// Defaults for the jobs of a namespace, which take precedence (may be repeated)
+    #[arg(long, value_name = "NAMESPACE=JSON", value_parser = namespace_defaults)]
+    pub namespace_defaults: Vec<(String, Defaults)>,
+
+    /// Roll out a new default image, new defaults and changed includes to this many jobs at a time; 0 turns rollouts off
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub rollout_max_concurrent: usize,
+
+    /// Let a rollout begin with no further job
+    #[arg(long)]
+    pub rollout_paused: bool,
+
+    /// Label of jobs to add to their metrics (may be repeated)
+    #[arg(long, value_name = "KEY", value_parser = job_label)]
+    pub metric_label: Vec<String>,
+}
+
+fn defaults(text: &str) -> Result<Defaults, String> {
+    let defaults = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    invalid_defaults(&defaults).map_or(Ok(defaults), Err)
+}
+
+fn namespace_defaults(text: &str) -> Result<(String, Defaults), String> {
+    let (namespace, json) = text.split_once('=').ok_or("expected NAMESPACE=JSON")?;
+    Ok((namespace.to_owned(), defaults(json)?))
+}
+
+fn job_label(key: &str) -> Result<String, String> {
+    metric_label(key).map(|_| key.to_owned()).ok_or_else(|| "metrics cannot have a label of that name".to_owned())
 }
 
 /// Parses a command line.

@@ -1,12 +1,14 @@
 //! Prometheus metrics of the operator and its jobs.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use prometheus::core::Collector;
+use prometheus::proto::{LabelPair, Metric, MetricFamily};
 use prometheus::{
     Encoder, Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
-use tiderace_crds::v1alpha1::{Lag, Phase, Rescale, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{Lag, Phase, Rescale, RolloutStage, StreamingJobStatus};
 
 use crate::model::Job;
 use crate::model::conditions::{self, SNAPSHOT_FAILING, STATE_DROPPED};
@@ -17,6 +19,31 @@ const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "Pl
 const OPTIONAL_CONDITIONS: [&str; 3] = ["Warning", STATE_DROPPED, SNAPSHOT_FAILING];
 /// The directions of a rescale.
 const DIRECTIONS: [&str; 2] = ["up", "down"];
+
+/// Labels that the series of jobs, their scrapes or their alerts have already.
+const RESERVED_LABELS: [&str; 14] = [
+    "job_namespace",
+    "job_name",
+    "phase",
+    "type",
+    "kind",
+    "reason",
+    "direction",
+    "stage",
+    "job",
+    "instance",
+    "namespace",
+    "pod",
+    "node",
+    "severity",
+];
+
+/// The name that a label of a job has in metrics, as Prometheus converts those of pods; `None` if it can have none.
+pub(crate) fn metric_label(key: &str) -> Option<String> {
+    let name = key.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic()) && !RESERVED_LABELS.contains(&name.as_str());
+    is_valid.then_some(name)
+}
 
 /// A cheaply cloneable handle to all metrics.
 #[derive(Clone)]
@@ -35,6 +62,7 @@ struct Inner {
     job_condition: IntGaugeVec,
     job_replicas: IntGaugeVec,
     job_readers: IntGaugeVec,
+    job_rollout: IntGaugeVec,
     job_restarts: IntCounterVec,
     job_failures: IntCounterVec,
     job_lag: GaugeVec,
@@ -46,6 +74,8 @@ struct Inner {
     webhook_requests: IntCounterVec,
     connections: IntGaugeVec,
     connections_dropped: IntCounterVec,
+    /// The keys of the labels that the series of a job get from it.
+    job_labels: OnceLock<Vec<String>>,
     /// Jobs that have series, keyed like the series by namespace and name.
     jobs: Mutex<HashMap<(String, String), Seen>>,
 }
@@ -53,7 +83,10 @@ struct Inner {
 /// The values from which a job's series were last set.
 struct Seen {
     uid: String,
+    /// By their names in metrics.
+    labels: BTreeMap<String, String>,
     phase: Option<Phase>,
+    rollout: Option<RolloutStage>,
     restarts: u64,
     /// The second of the last failure.
     failed_at: i64,
@@ -74,34 +107,27 @@ impl Metrics {
         let registry = Registry::new();
         let full = |name: &str| format!("tiderace_operator_{name}");
         let counters = |name: &str, help: &str, labels: &[&str]| {
-            let metric = IntCounterVec::new(Opts::new(full(name), help), labels).expect("a valid name");
-            registry.register(Box::new(metric.clone())).expect("names differ");
-            metric
+            registered(&registry, IntCounterVec::new(Opts::new(full(name), help), labels))
         };
 
         let gauges = |name: &str, help: &str, labels: &[&str]| {
-            let metric = IntGaugeVec::new(Opts::new(full(name), help), labels).expect("a valid name");
-            registry.register(Box::new(metric.clone())).expect("names differ");
-            metric
+            registered(&registry, IntGaugeVec::new(Opts::new(full(name), help), labels))
         };
 
         let histograms = |name: &str, help: &str, labels: &[&str], buckets: Vec<f64>| {
-            let metric = HistogramVec::new(HistogramOpts::new(full(name), help).buckets(buckets), labels).expect("a valid name");
-            registry.register(Box::new(metric.clone())).expect("names differ");
-            metric
+            registered(&registry, HistogramVec::new(HistogramOpts::new(full(name), help).buckets(buckets), labels))
         };
 
-        let leader = IntGauge::new(full("leader"), "Whether this process is the leader").expect("a valid name");
-        registry.register(Box::new(leader.clone())).expect("names differ");
-        let queue_depth = Gauge::new(full("queue_depth"), "Reconciliations in progress").expect("a valid name");
-        registry.register(Box::new(queue_depth.clone())).expect("names differ");
+        let leader = registered(&registry, IntGauge::new(full("leader"), "Whether this process is the leader"));
+        let queue_depth = registered(&registry, Gauge::new(full("queue_depth"), "Reconciliations in progress"));
 
-        let job_lag = GaugeVec::new(
-            Opts::new(full("job_lag_seconds"), "How far a job is behind its input"),
-            &["job_namespace", "job_name"],
-        )
-        .expect("a valid name");
-        registry.register(Box::new(job_lag.clone())).expect("names differ");
+        let job_lag = registered(
+            &registry,
+            GaugeVec::new(
+                Opts::new(full("job_lag_seconds"), "How far a job is behind its input"),
+                &["job_namespace", "job_name"],
+            ),
+        );
 
         let inner = Inner {
             reconciles: counters("reconcile_total", "Completed reconciliations", &["kind", "result"]),
@@ -127,6 +153,11 @@ impl Metrics {
                 "job_readers",
                 "Number of desired and ready readers of a job that has any",
                 &["job_namespace", "job_name", "kind"],
+            ),
+            job_rollout: gauges(
+                "job_rollout",
+                "1 for the stage of a job that lacks the newest default image, defaults or includes",
+                &["job_namespace", "job_name", "stage"],
             ),
             job_restarts: counters(
                 "job_restarts_total",
@@ -172,6 +203,7 @@ impl Metrics {
                 "Connections refused or evicted because of the connection limit",
                 &["port"],
             ),
+            job_labels: OnceLock::new(),
             jobs: Mutex::default(),
             registry: registry.clone(),
         };
@@ -180,9 +212,23 @@ impl Metrics {
 
     /// The text that Prometheus reads.
     pub fn text(&self) -> Result<String, prometheus::Error> {
+        let mut families = self.0.registry.gather();
+        if self.0.job_labels.get().is_some_and(|keys| !keys.is_empty()) {
+            let jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+            for series in families.iter_mut().flat_map(MetricFamily::mut_metric) {
+                add_job_labels(series, &jobs);
+            }
+        }
+
         let mut buffer = Vec::new();
-        TextEncoder::new().encode(&self.0.registry.gather(), &mut buffer)?;
+        TextEncoder::new().encode(&families, &mut buffer)?;
         Ok(String::from_utf8_lossy(&buffer).into_owned())
+    }
+
+    /// Chooses the labels of jobs that their series get. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_job_labels(&self, keys: Vec<String>) {
+        self.0.job_labels.get_or_init(|| keys);
     }
 
     /// Records the start of a reconciliation.
@@ -246,14 +292,21 @@ impl Metrics {
 
         let seen = jobs.entry(key).or_insert_with(|| Seen {
             uid: job.uid.clone(),
+            labels: BTreeMap::new(),
             phase: None,
+            rollout: None,
             restarts: count,
             failed_at,
             step: None,
             autoscale_reason: None,
             rescaled_at: last_rescale(status).map_or(0, |rescale| rescale.at.0.as_second()),
         });
+        let keys = self.0.job_labels.get().into_iter().flatten();
+        seen.labels = keys.filter_map(|key| Some((metric_label(key)?, job.labels.get(key)?.clone()))).collect();
         self.update_autoscale(job, status, seen);
+
+        let stage = status.rollout.as_ref().map(|rollout| rollout.stage);
+        self.set_rollout(labels, std::mem::replace(&mut seen.rollout, stage), stage);
 
         if seen.phase != status.phase {
             self.remove_phase(labels, seen.phase);
@@ -346,6 +399,15 @@ impl Metrics {
         }
     }
 
+    fn set_rollout(&self, [namespace, name]: [&str; 2], before: Option<RolloutStage>, now: Option<RolloutStage>) {
+        if let Some(before) = before.filter(|before| Some(*before) != now) {
+            let _absent = self.0.job_rollout.remove_label_values(&[namespace, name, &format!("{before:?}")]);
+        }
+        if let Some(now) = now {
+            self.0.job_rollout.with_label_values(&[namespace, name, &format!("{now:?}")]).set(1);
+        }
+    }
+
     /// Sets the desired and the ready readers, or removes their series.
     fn set_readers(&self, [namespace, name]: [&str; 2], counts: Option<[u32; 2]>) {
         for (at, kind) in ["desired", "ready"].into_iter().enumerate() {
@@ -395,6 +457,7 @@ impl Metrics {
         let labels = [namespace.as_str(), name.as_str()];
         // Removing a series that never existed fails harmlessly.
         self.remove_phase(labels, seen.as_ref().and_then(|seen| seen.phase));
+        self.set_rollout(labels, seen.as_ref().and_then(|seen| seen.rollout), None);
         self.remove_autoscale(labels, seen.and_then(|seen| seen.autoscale_reason));
 
         for kind in CONDITIONS.into_iter().chain(OPTIONAL_CONDITIONS) {
@@ -411,6 +474,27 @@ impl Metrics {
         self.set_lag(labels, None);
         self.set_last_snapshot(labels, None);
     }
+}
+
+fn registered<T: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<T>) -> T {
+    let metric = metric.expect("a valid name");
+    registry.register(Box::new(metric.clone())).expect("names differ");
+    metric
+}
+
+/// Adds the chosen labels of its job to a series that is about one.
+fn add_job_labels(series: &mut Metric, jobs: &HashMap<(String, String), Seen>) {
+    let value = |name| series.get_label().iter().find(|pair| pair.name() == name).map(|pair| pair.value().to_owned());
+    let Some(job) = value("job_namespace").zip(value("job_name")).and_then(|key| jobs.get(&key)) else { return };
+
+    let mut pairs = series.take_label();
+    for (name, value) in &job.labels {
+        let mut pair = LabelPair::default();
+        pair.set_name(name.clone());
+        pair.set_value(value.clone());
+        pairs.push(pair);
+    }
+    series.set_label(pairs);
 }
 
 /// The autoscaler's last rescale after which rows flowed.

@@ -82,6 +82,14 @@ groups:
           summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} has a warning"
           description: The job has a problem that doesn't stop it yet, such as a volume that is lost or being deleted.
           runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition Warning says what to do"
+      - alert: TideraceRolloutHalted
+        expr: max by (job_namespace, job_name) (tiderace_operator_job_rollout{stage="Failed"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A rollout has failed at StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }}"
+          description: "No further job gets that change."
+          runbook: "kubectl tiderace rollout --all-namespaces says why, and how to go on"
       - alert: TideraceReadersUnavailable
         # A new reader cannot become ready while its job stands still.
         expr: >-
@@ -97,7 +105,7 @@ groups:
       - alert: TideraceAutoscalerLimited
         expr: >-
           max by (job_namespace, job_name)
-          (tiderace_operator_job_autoscale{reason=~"AtLimit|SinkLimited|SourceLimited|NoGain|BackingOff|StateTooLarge|Unsupported"}) == 1
+          (tiderace_operator_job_autoscale{reason=~"AtLimit|Throttled|SinkLimited|SourceLimited|NoGain|BackingOff|StateTooLarge|Unsupported"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -141,6 +149,14 @@ groups:
           summary: "{{ $labels.node }} of {{ $labels.namespace }}/{{ $labels.pod }} waits for its server"
           description: The server has been unreachable, or has refused the login, for five minutes.
           runbook: The job's condition ConnectorWaiting has the error; check the server, the network and the job's Secrets.
+      - alert: TideraceWorkerThrottled
+        expr: max by (namespace, pod) (rate(tiderace_throttled_seconds_total[5m])) > 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} gets too little CPU time"
+          description: "It had work but no CPU for {{ $value | humanizePercentage }} of the time, as other pods on its node take it."
+          runbook: "raise spec.resources.cpuRequest"
       - alert: TideraceBacklogGrows
         # A job that is catching up has a large backlog too, but a shrinking one.
         expr: >-

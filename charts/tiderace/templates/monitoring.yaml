@@ -20,6 +20,11 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.prometheusRule.enabled }}
 {{- $disabled := .Values.monitoring.prometheusRule.disabled }}
+{{- $jobLabels := dict }}
+{{- range .Values.jobs.metricLabels }}
+{{- $name := regexReplaceAll "[^A-Za-z0-9]" . "_" }}
+{{- $_ := set $jobLabels $name ($.Files.Get "files/job-label.tmpl" | replace "LABEL" $name | trim) }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -36,6 +41,7 @@ spec:
       rules:
         {{- range .rules }}
         {{- if not (has .alert $disabled) }}
+        {{- $_ := set . "labels" (merge .labels $jobLabels) }}
         - {{- toYaml . | nindent 10 }}
         {{- end }}
         {{- end }}

@@ -57,6 +57,22 @@ spec:
             {{- with .Values.architecture }}
             - --worker-architecture={{ . }}
             {{- end }}
+            {{- /* The kubelet would expand $(NAME) in an argument, and turns $$ into $. */}}
+            {{- with .Values.jobs.defaults }}
+            - {{ printf "--job-defaults=%s" (toJson .) | replace "$" "$$" | quote }}
+            {{- end }}
+            {{- range $namespace, $defaults := .Values.jobs.namespaceDefaults }}
+            - {{ printf "--namespace-defaults=%s=%s" $namespace (toJson $defaults) | replace "$" "$$" | quote }}
+            {{- end }}
+            {{- with (.Values.jobs.rollout).maxConcurrent }}
+            - --rollout-max-concurrent={{ . }}
+            {{- end }}
+            {{- if (.Values.jobs.rollout).paused }}
+            - --rollout-paused
+            {{- end }}
+            {{- range .Values.jobs.metricLabels }}
+            - --metric-label={{ . }}
+            {{- end }}
             {{- if .Values.jobs.nodeAutoscaler }}
             - --node-autoscaler
             {{- end }}

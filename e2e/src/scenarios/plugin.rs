@@ -22,7 +22,7 @@ pub(super) async fn command(ns: &Namespace, arguments: &[&str]) -> Result<Comman
 }
 
 /// Runs the plugin and returns the outcome, successful or not.
-async fn plugin(ns: &Namespace, arguments: &[&str], input: Option<String>) -> Result<Output> {
+pub async fn plugin(ns: &Namespace, arguments: &[&str], input: Option<String>) -> Result<Output> {
     use std::io::Write as _;
 
     let mut command = command(ns, arguments).await?;

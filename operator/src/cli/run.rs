@@ -69,6 +69,7 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
     tokio::spawn(stop_on_signal(stop.clone()));
 
     let metrics = Metrics::new();
+    metrics.set_job_labels(defaults.metric_label);
     let health = Health::new(metrics.clone());
     let listener = TcpListener::bind(SocketAddr::new(args.listen_address, args.health_port))
         .await
@@ -113,7 +114,9 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         .with_clock(Clock::Server(time))
         .with_default_upgrade_mode(defaults.default_upgrade_mode)
         .with_worker_architecture(defaults.worker_architecture)
-        .with_node_autoscaler(defaults.node_autoscaler);
+        .with_node_autoscaler(defaults.node_autoscaler)
+        .with_job_defaults(defaults.job_defaults.unwrap_or_default(), defaults.namespace_defaults.into_iter().collect())
+        .with_rollouts(defaults.rollout_max_concurrent, defaults.rollout_paused, args.watch_namespaces.clone());
     context.set_concurrency(args.concurrency);
     let context = Arc::new(context);
 

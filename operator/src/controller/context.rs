@@ -9,7 +9,7 @@ use axum::http::Uri;
 use jiff::Timestamp;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject};
-use tiderace_crds::v1alpha1::UpgradeMode;
+use tiderace_crds::v1alpha1::{Defaults, UpgradeMode};
 
 use crate::cluster::election::{Leadership, Monotonic};
 use crate::cluster::events::EventRecorder;
@@ -17,6 +17,7 @@ use crate::cluster::permits::Permits;
 use crate::cluster::server_time::ServerTime;
 use crate::controller::autoscale::Monitor;
 use crate::controller::cache::{JobCache, JobKey};
+use crate::controller::rollout::{self, Turns};
 use crate::metrics::Metrics;
 use crate::workers::backoff::WorkerBackoff;
 use crate::workers::certificates::{self, CertificateError, Contents, Issued, Lifetimes};
@@ -73,6 +74,8 @@ pub struct Context {
     pub(crate) default_upgrade_mode: Option<UpgradeMode>,
     pub(crate) worker_architecture: Option<String>,
     pub(crate) has_node_autoscaler: bool,
+    pub(crate) rollout_settings: rollout::Settings,
+    pub(crate) turns: Turns,
     clock: Clock,
 }
 
@@ -113,6 +116,8 @@ impl Context {
             default_upgrade_mode: None,
             worker_architecture: None,
             has_node_autoscaler: false,
+            rollout_settings: rollout::Settings::default(),
+            turns: Turns::default(),
             clock: Clock::System,
         }
     }
@@ -153,6 +158,23 @@ impl Context {
         self
     }
 
+    /// Sets the defaults of all jobs, and those of some namespaces.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_job_defaults(mut self, all: Defaults, by_namespace: BTreeMap<String, Defaults>) -> Self {
+        self.rollout_settings.defaults = all;
+        self.rollout_settings.namespace_defaults = by_namespace;
+        self
+    }
+
+    /// Sets how many jobs a rollout changes at a time, counting those of `namespaces`, or of all.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_rollouts(mut self, max_concurrent: usize, is_paused: bool, namespaces: Vec<String>) -> Self {
+        self.rollout_settings = rollout::Settings { max_concurrent, is_paused, namespaces, ..self.rollout_settings };
+        self
+    }
+
     /// The client for workers and planners.
     #[must_use]
     #[allow(deprecated, reason = "a released field")]
@@ -188,6 +210,9 @@ impl Context {
 
     /// Drops the cached state, metrics and event limits of a deleted job.
     pub fn forget_job(&self, key: &JobKey, uid: &str) {
+        if self.cache.watches.is_of(key, uid) {
+            self.turns.forget(key);
+        }
         self.cache.remove(key, uid);
         self.monitor.forget(uid);
         self.metrics.forget(uid);

@@ -13,6 +13,7 @@ pub mod preflight;
 pub mod reconcile;
 pub mod render;
 pub mod revisions;
+pub(crate) mod rollout;
 mod serving;
 pub(crate) mod snapshots;
 pub mod validation;

@@ -51,6 +51,9 @@ const POLL_GRID_MS: i64 = 1_000;
 /// The longest wait between checks of something that no watch reports, and between polls of a long-running job.
 const REQUEUE_MAX: Duration = Duration::from_secs(60);
 
+/// How often the jobs that are next in a rollout look for a turn.
+const TURN_POLL: Duration = Duration::from_secs(1);
+
 /// The requeue delay for a job that this version cannot read.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(300);
 
@@ -190,7 +193,7 @@ fn panic_text(cause: &(dyn std::any::Any + Send)) -> String {
 /// Checks that an idle job's worker is still running, without reading from the API server. Returns `None` if a full pass is
 /// needed.
 async fn poll_health(key: &JobKey, uid: &str, context: &Context) -> Option<Duration> {
-    if !context.leadership.is_held() {
+    if !context.leadership.is_held() || context.turns.is_due(key, context.rollout_settings.max_concurrent) {
         return None;
     }
 
@@ -213,8 +216,13 @@ async fn poll_health(key: &JobKey, uid: &str, context: &Context) -> Option<Durat
         write_progress(key, context, &poll, stored).await;
     }
 
-    let wait = until_next_poll(&poll, context.now());
+    let wait = until_turn(context, key, until_next_poll(&poll, context.now()));
     Some(if autoscale.is_some() { wait.min(context.reading_interval(uid)) } else { wait })
+}
+
+/// No watch tells a job that another one's turn in a rollout has ended.
+fn until_turn(context: &Context, key: &JobKey, wait: Duration) -> Duration {
+    if context.turns.is_next(key) { wait.min(TURN_POLL) } else { wait }
 }
 
 /// The longer a job has run, the less it matters how soon its end is seen.
@@ -338,7 +346,10 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     // Register the ConfigMaps before reading them, so that no later change is missed.
     context.cache.watches.follow_config_maps(&key, job.spec.sql_config_maps().map(|at| at.name.as_str()));
     let fresh_start = object.annotations().get(FRESH_START_ANNOTATION).cloned();
-    let observing = context.observe_job(&job, &before, fresh_start);
+    context.turns.note(&job, &before);
+    let resolved = context.resolve(&job, &before).await.map_err(Box::new)?;
+    let job = resolved.job.clone();
+    let observing = context.observe_job(resolved, &before, fresh_start);
     let mut observation = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
     let replicas = object.data["spec"]["replicas"].as_u64().and_then(|replicas| replicas.try_into().ok()).unwrap_or(1);
     observation.observed.autoscale = context.observe_autoscale(&job, &before, &observation, replicas).await;
@@ -386,6 +397,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     }
 
     result?;
+    context.turns.note(&job, &decision.status);
     let deployed = decision.status.deployed.as_ref();
     let deadline = job.spec.active_deadline_seconds.and_then(|limit| Some(after(deployed?.started_at.0, i64::from(limit))));
     if decision.actions.is_empty()
@@ -445,7 +457,7 @@ fn next_wait(
         wait = wait.min(context.reading_interval(&job.uid));
     }
 
-    wait
+    until_turn(context, key, wait)
 }
 
 /// Records in the pass's span the operation that it begins, continues or ends.

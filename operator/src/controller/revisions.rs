@@ -1,11 +1,11 @@
 //! Revisions of a job: the definitions of its workers, each in an immutable ConfigMap.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
-use tiderace_crds::v1alpha1::{Manifest, StreamingJobSpec, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{CpuAmount, Manifest, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign_metadata, is_owned_by};
 use crate::controller::context::Context;
@@ -46,10 +46,7 @@ impl Context {
             ))
         };
 
-        let text = data.get("job.yaml").ok_or_else(|| lost("no longer exists".to_owned()))?;
-        let manifest = Manifest::parse(text).map_err(|error| lost(format!("is invalid ({error})")))?;
-        let statements = data.get("job.sql").cloned().or_else(|| manifest.job.spec.sql.inline.clone()).unwrap_or_default();
-        let mut spec = manifest.job.spec;
+        let (mut spec, statements) = parse_revision(&data).map_err(lost)?;
         if let (Some(stored), Some(wanted)) = (&mut spec.storage, &job.spec.storage) {
             stored.size = wanted.size.clone();
         }
@@ -126,6 +123,18 @@ impl Context {
         let own = found.items.into_iter().filter(|map| foreign_metadata(&map.metadata, "ConfigMap", &job.uid).is_none());
         Ok(own.filter_map(|map| map.metadata.name).collect())
     }
+}
+
+/// The spec and the statements in the data of a revision's ConfigMap, or the end of a sentence that says what is wrong with it.
+pub(crate) fn parse_revision(data: &BTreeMap<String, String>) -> Result<(StreamingJobSpec, String), String> {
+    let text = data.get("job.yaml").ok_or("no longer exists")?;
+    let mut spec = Manifest::parse(text).map_err(|error| format!("is invalid ({error})"))?.job.spec;
+    if let Some(request) = data.get(names::CPU_REQUEST_KEY) {
+        spec.resources.get_or_insert_default().cpu_request = CpuAmount::parse(request);
+    }
+
+    let statements = data.get("job.sql").or(spec.sql.inline.as_ref()).cloned().unwrap_or_default();
+    Ok((spec, statements))
 }
 
 /// Whether `revision` is the manifest's with this many workers.

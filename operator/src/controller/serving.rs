@@ -11,11 +11,11 @@ use kube::core::ObjectMeta;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tiderace_crds::admin::{HTTPS_PORT, ROLES_FILE, RoleEntry, SQL_PORT};
-use tiderace_crds::v1alpha1::{ServingRole, ServingSpec, ServingStatus, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{ServingRole, ServingSpec, ServingStatus, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign_metadata, is_owned_by};
 use crate::controller::context::Context;
-use crate::controller::decide::{Job, Reason};
+use crate::controller::decide::{Job, Reason, Target};
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::{both, contents, readers};
 use crate::controller::render::TemplateInput;
@@ -112,6 +112,7 @@ impl Context {
         &self,
         job: &Job,
         status: &StreamingJobStatus,
+        target: &Target,
         ca: Option<&Contents>,
     ) -> Result<ServingChanges, kube::Error> {
         let mut changes = ServingChanges { status: status.serving.clone(), ..ServingChanges::default() };
@@ -129,7 +130,8 @@ impl Context {
         }
         self.observe_object(job, input.ingest_service(), job.spec.serving.is_some(), &mut changes).await?;
 
-        let ready_readers = self.observe_readers(job, status, &input, &mut changes).await?;
+        let spec = self.spec_of_readers(job, status, target).await?;
+        let ready_readers = self.observe_readers(job, status, &TemplateInput { spec: &spec, ..input }, &mut changes).await?;
         if job.spec.serving.is_some() {
             let status = changes.status.insert(ServingStatus::default());
             status.host = names::sql_host(&job.name, &job.namespace);
@@ -145,6 +147,34 @@ impl Context {
         }
 
         Ok(changes)
+    }
+
+    /// The manifest, with the pod of the deployed revision: a change reaches the readers only once the workers have accepted it.
+    async fn spec_of_readers(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        target: &Target,
+    ) -> Result<StreamingJobSpec, kube::Error> {
+        let mut spec = job.spec.clone();
+        let has_readers = spec.serving.as_ref().is_some_and(|serving| serving.replicas > Some(0));
+        let deployed = status.deployed.as_ref().map(|deployed| &deployed.revision).filter(|_| has_readers);
+        let Some(deployed) = deployed.filter(|deployed| *target != Target::Revision((*deployed).clone())) else {
+            return Ok(spec);
+        };
+
+        match self.read_revision(job, deployed).await {
+            Ok((stored, _)) => {
+                spec.resources = stored.resources;
+                spec.template = stored.template;
+                spec.seccomp = stored.seccomp;
+                spec.image_pull_secrets = stored.image_pull_secrets;
+            }
+            Err(ExecuteError::Kube { error, .. }) => return Err(*error),
+            Err(_) => {}
+        }
+
+        Ok(spec)
     }
 
     /// Plans to write or delete an object, and returns it as it is stored. The job runs without it if its name is taken.

@@ -168,7 +168,9 @@ impl Context {
 
     /// Reads the job's state from the cluster, as if its status had no `workers`.
     pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
-        self.observe_job(&job.clone().into(), &status.clone().into(), None).await.map(Into::into)
+        let status = status.clone().into();
+        let resolved = self.resolve(&job.clone().into(), &status).await?;
+        self.observe_job(resolved, &status, None).await.map(Into::into)
     }
 
     /// Writes the status, keeping the parts that the released type lacks, and then acts.

@@ -58,6 +58,8 @@ const HASH_DIGITS: usize = 10;
 pub const CPU_DEFAULT: &str = "1";
 /// Memory of a worker whose manifest names none.
 pub const MEMORY_DEFAULT: &str = "1Gi";
+/// The key of a revision's ConfigMap with `resources.cpuRequest`.
+pub(crate) const CPU_REQUEST_KEY: &str = "cpu-request";
 /// The container with the worker.
 pub const WORKER_CONTAINER: &str = "worker";
 /// The volume with the working directory; also the prefix of claim names.
@@ -234,6 +236,10 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
     worker.peer_port = spec.peer_port;
     worker.config.clone_from(&spec.config);
     worker.resources.clone_from(&spec.resources);
+    if let Some(resources) = &mut worker.resources {
+        // Older images would refuse it. A revision has it apart, as `CPU_REQUEST_KEY`.
+        resources.cpu_request = None;
+    }
     worker.max_parallelism = spec.max_parallelism;
 
     worker.storage = spec.storage.as_ref().map(|wanted| {
@@ -301,7 +307,11 @@ pub fn is_revision(job: &str, name: &str) -> bool {
 fn hashed_parts(spec: &StreamingJobSpec) -> Value {
     let mut parts = worker_spec(spec);
     parts.sql = Sql { inline: None, ..parts.sql };
-    json!(parts)
+    let mut parts = json!(parts);
+    if let Some(request) = spec.shared_cpu() {
+        parts[CPU_REQUEST_KEY] = json!(request.millicores());
+    }
+    parts
 }
 
 fn revision_of(job: &str, parts: &Value, statements: &str) -> String {

@@ -83,6 +83,12 @@ pub(crate) enum Command {
     #[command(after_help = DIFF_HELP)]
     Diff(CheckArgs),
 
+    /// List the jobs that lack the newest default image, defaults or includes, and how far their rollout is
+    #[command(
+        after_help = "The chart's values jobs.rollout turn rollouts on, and pause them.\n\nExit code 1 if a rollout has failed."
+    )]
+    Rollout(RolloutArgs),
+
     /// List the revisions that a job has run
     #[command(after_help = "Each revision is a ConfigMap of that name, with its manifest and SQL.")]
     History(HistoryArgs),
@@ -228,13 +234,21 @@ pub(crate) struct PlanningArgs {
 /// Arguments of `check` and `diff`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArgs {
-    /// The manifest; '-' is stdin
+    /// One or more jobs, and any of their ConfigMaps; '-' is stdin
     #[arg(short, long, value_name = "FILE")]
     pub filename: PathBuf,
 
     /// How it is planned.
     #[command(flatten)]
     pub planning: PlanningArgs,
+}
+
+/// Arguments of `rollout`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RolloutArgs {
+    /// Show the jobs of all namespaces
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
 }
 
 /// Arguments of `explain`.

@@ -5,19 +5,21 @@ use std::io::Write;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::json;
 use tiderace_crds::admin::v1::{PlanCheckReply, StateOutcome};
-use tiderace_crds::v1alpha1::{Manifest, StreamingJob, StreamingJobSpec, StreamingJobStatus, UpgradeMode};
+use tiderace_crds::v1alpha1::{StreamingJob, StreamingJobSpec, StreamingJobStatus, UpgradeMode};
 
 use super::cli::{CheckArgs, PlanningArgs};
 use super::format::table;
-use super::plan::{Previous, check_plan, parse_manifest, read_text, write_reply};
+use super::manifests::{Texts, Wanted, for_each_job};
+use super::plan::{Previous, check_plan, write_reply};
 use super::{Outcome, Session, explain_error};
 use crate::controller::autoscale;
 use crate::controller::decide::Job;
 use crate::controller::decide::state_owner;
 use crate::controller::reconcile::job_of;
 use crate::controller::revisions;
+use crate::controller::rollout::Inputs;
 use crate::model::names;
 
 /// The newest checkpoint format of an image that reports none.
@@ -25,8 +27,12 @@ const RELEASED_FORMAT: u32 = 2;
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &CheckArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let text = read_text(&arguments.filename)?;
-    let Some(mut wanted) = parse_manifest(&text, &arguments.filename, out)? else { return Ok(Outcome::Unhealthy) };
+    let diff = async |session: &Session, wanted, out: &mut dyn Write| diff(session, wanted, &arguments.planning, out).await;
+    for_each_job(session, &arguments.filename, out, diff).await
+}
+
+async fn diff(session: &Session, wanted: Wanted, planning: &PlanningArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let Wanted { job: mut wanted, texts, has_replicas } = wanted;
     let name = wanted.name_any();
 
     // Looking in the wrong namespace would find no job, and so no state to lose.
@@ -38,13 +44,11 @@ pub(crate) async fn run(session: &Session, arguments: &CheckArgs, out: &mut dyn 
     let live = live.map_err(|error| explain_error(error, &format!("the StreamingJob {name}")))?;
 
     // A manifest without replicas leaves them to `kubectl scale` or an autoscaler.
-    if let Some(live) = &live
-        && serde_saphyr::from_str::<Value>(&text).is_ok_and(|manifest| manifest["spec"]["replicas"].is_null())
-    {
+    if let Some(live) = live.as_ref().filter(|_| !has_replicas) {
         wanted.spec.replicas = live.spec.replicas;
     }
 
-    let (outcome, revision) = assess(session, live.as_ref(), &wanted, &arguments.planning, out).await?;
+    let (outcome, revision) = assess(session, live.as_ref(), &wanted, &texts, planning, out).await?;
     if outcome == Outcome::DropsState {
         writeln!(out, "to accept this, set spec.upgrade.allowDroppedState: {revision}")?;
     }
@@ -57,17 +61,16 @@ pub(super) async fn assess(
     session: &Session,
     live: Option<&StreamingJob>,
     wanted: &StreamingJob,
+    texts: &Texts,
     planning: &PlanningArgs,
     out: &mut dyn Write,
 ) -> anyhow::Result<(Outcome, String)> {
     let name = wanted.name_any();
     let status = live.and_then(|live| live.status.clone()).unwrap_or_default();
-    let mut sized = wanted.clone();
-    sized.spec.replicas = autoscale::size(&wanted.spec, &status);
-
-    let wanted = &sized;
-    let statements = statements(session, &wanted.spec).await?;
-    let revision = revision_of(wanted, &status, &statements)?;
+    let current = statements(session, &wanted.spec, texts).await?;
+    let (job, statements) = resolved(session, wanted, &status, &current).await?;
+    let revision = revisions::revision(&job, &status, &statements);
+    let wanted = &StreamingJob::new(&name, job.spec.clone());
     if wanted.spec.restore_from.is_some() && live.is_none_or(|live| live.spec.restore_from != wanted.spec.restore_from) {
         writeln!(out, "note: spec.restoreFrom is new, and replaces the job's state; the workers check it when they start")?;
     }
@@ -84,7 +87,7 @@ pub(super) async fn assess(
         Some(owner) => {
             let (mut spec, old) = read_revision(session, owner).await?;
             // The autoscaler's sizes keep the state in every mode.
-            if wanted.spec.autoscale.is_some() && revisions::is_at_size(&parsed(wanted)?, &statements, owner, spec.replicas) {
+            if wanted.spec.autoscale.is_some() && revisions::is_at_size(&job, &statements, owner, spec.replicas) {
                 spec.replicas = wanted.spec.replicas;
             }
             names::definition(&spec, &old) == names::definition(&wanted.spec, &statements)
@@ -93,7 +96,12 @@ pub(super) async fn assess(
     };
 
     let previous = owner.map(|revision| Previous { revision, plan_version: status.state.plan_version });
-    let reply = check_plan(session, wanted, previous, planning).await?;
+    let mut planned = wanted.clone();
+    if !texts.is_empty() {
+        planned.spec = names::with_inline(&planned.spec, &statements);
+    }
+
+    let reply = check_plan(session, &planned, previous, planning).await?;
     write_reply(&name, &reply, out)?;
     if !reply.valid {
         return Ok((Outcome::Unhealthy, revision));
@@ -149,15 +157,23 @@ fn effect(
     }
 }
 
-/// The revision that the operator would name the manifest.
-pub(super) fn revision_of(job: &StreamingJob, status: &StreamingJobStatus, statements: &str) -> anyhow::Result<String> {
-    let mut job = parsed(job)?;
-    job.spec.replicas = autoscale::size(&job.spec, status);
-    Ok(revisions::revision(&job, status, statements))
-}
+/// The job and the statements that the operator would make a revision of. `current` are those of the job's ConfigMaps.
+pub(super) async fn resolved(
+    session: &Session,
+    manifest: &StreamingJob,
+    status: &StreamingJobStatus,
+    current: &str,
+) -> anyhow::Result<(Job, String)> {
+    let (mut job, _) = job_of(&serde_json::from_value(json!(manifest))?).map_err(anyhow::Error::msg)?;
+    job.spec.replicas = autoscale::size(&manifest.spec, status);
 
-fn parsed(job: &StreamingJob) -> anyhow::Result<Job> {
-    Ok(job_of(&serde_json::from_value(json!(job))?).map_err(anyhow::Error::msg)?.0)
+    let mut stored = None;
+    if let Some(deployed) = status.deployed.as_ref().filter(|_| !job.spec.sql_include.is_empty()) {
+        stored = read_revision(session, &deployed.revision).await.ok().map(|(_, statements)| statements);
+    }
+
+    let inputs = Inputs::of_next_change(&job, status, current, stored.as_deref());
+    Ok((inputs.job(&job), inputs.statements))
 }
 
 async fn config_map(session: &Session, name: &str) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
@@ -166,10 +182,13 @@ async fn config_map(session: &Session, name: &str) -> anyhow::Result<std::collec
 }
 
 /// A spec's statements, whether inline or in a ConfigMap.
-pub(super) async fn statements(session: &Session, spec: &StreamingJobSpec) -> anyhow::Result<String> {
+pub(super) async fn statements(session: &Session, spec: &StreamingJobSpec, given: &Texts) -> anyhow::Result<String> {
     let mut texts = Vec::new();
     for at in spec.sql_config_maps() {
-        let text = config_map(session, &at.name).await?.remove(&at.key);
+        let text = match given.get(&(at.name.clone(), at.key.clone())) {
+            Some(text) => Some(text.clone()),
+            None => config_map(session, &at.name).await?.remove(&at.key),
+        };
         texts.push(text.with_context(|| format!("the ConfigMap {} has no key {}", at.name, at.key))?);
     }
     let own = spec.sql.inline.clone().or_else(|| texts.pop()).unwrap_or_default();
@@ -178,9 +197,6 @@ pub(super) async fn statements(session: &Session, spec: &StreamingJobSpec) -> an
 
 /// The spec and the statements of a revision.
 pub(super) async fn read_revision(session: &Session, revision: &str) -> anyhow::Result<(StreamingJobSpec, String)> {
-    let mut data = config_map(session, revision).await?;
-    let text = data.remove("job.yaml").with_context(|| format!("the ConfigMap {revision} has no job.yaml"))?;
-    let spec = Manifest::parse(&text).map_err(|error| anyhow::anyhow!("the ConfigMap {revision} is invalid: {error}"))?.job.spec;
-    let statements = data.remove("job.sql").or_else(|| spec.sql.inline.clone()).unwrap_or_default();
-    Ok((spec, statements))
+    let data = config_map(session, revision).await?;
+    revisions::parse_revision(&data).map_err(|why| anyhow::anyhow!("job.yaml of the ConfigMap {revision} {why}"))
 }

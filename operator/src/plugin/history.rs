@@ -8,10 +8,13 @@ use tiderace_crds::v1alpha1::{HistoryEntry, StreamingJob, StreamingJobSpec, Stre
 
 use super::change::change;
 use super::cli::{HistoryArgs, PlanningArgs, RollbackArgs};
-use super::diff::{assess, read_revision, revision_of, statements};
+use super::diff::{assess, read_revision, resolved, statements};
 use super::format::{age, table};
+use super::manifests::Texts;
 use super::status::one_line;
 use super::{Outcome, Session};
+use crate::controller::revisions;
+use crate::controller::rollout::without_defaults;
 
 /// Lists the revisions that a job has run.
 pub(crate) async fn list(session: &Session, arguments: &HistoryArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
@@ -61,16 +64,18 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
     }
 
     // The ConfigMap may be the very thing that is broken.
-    let current_sql = statements(session, &live.spec).await.ok();
-    let current = revision_of(&live, &status, current_sql.as_deref().unwrap_or_default())?;
+    let current_sql = statements(session, &live.spec, &Texts::new()).await.unwrap_or_default();
+    let (job, current_sql) = resolved(session, &live, &status, &current_sql).await?;
+    let current = revisions::revision(&job, &status, &current_sql);
     let entry = choose(&status, &current, arguments.to.as_deref())
         .with_context(|| format!("{name} has no such revision to return to: see `kubectl tiderace history {name}`"))?;
     writeln!(out, "{name}: returning to {}, which started {} ago", entry.revision, age(entry.at.as_ref(), (session.now)()))?;
 
     let (old, old_sql) = read_revision(session, &entry.revision).await?;
+    let old = without_defaults(old, &live.spec, &status.defaults);
     let mut wanted = StreamingJob::new(name, with_workers_of(&live.spec, old));
     let maps = Vec::from_iter(wanted.spec.sql_config_maps().map(|at| at.name.as_str())).join(" or ");
-    if !maps.is_empty() && statements(session, &wanted.spec).await.ok().as_ref() != Some(&old_sql) {
+    if !maps.is_empty() && statements(session, &wanted.spec, &Texts::new()).await.ok().as_ref() != Some(&old_sql) {
         writeln!(out, "note: the ConfigMap {maps} has changed since, so the old SQL goes into spec.sql.inline")?;
         if let Some(at) = wanted.spec.sql.config_map_key_ref.take() {
             // Applying a manifest doesn't remove a field that another client has set, and the API server refuses the two together.
@@ -93,7 +98,7 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
     }
 
     let planning = PlanningArgs { image: Some(entry.image.clone()), timeout: arguments.change.timeout };
-    match assess(session, Some(&live), &wanted, &planning, out).await? {
+    match assess(session, Some(&live), &wanted, &Texts::new(), &planning, out).await? {
         (Outcome::Done, _) => {}
         (Outcome::DropsState, revision) if arguments.allow_dropped_state => {
             wanted.spec.upgrade.get_or_insert_default().allow_dropped_state = Some(revision);

@@ -16,9 +16,11 @@ mod diff;
 mod format;
 mod history;
 mod logs;
+mod manifests;
 mod plan;
 mod redact;
 mod report;
+mod rollout;
 mod scrape;
 mod snapshot;
 mod status;
@@ -137,6 +139,7 @@ async fn run(session: &Session, command: Command, out: &mut dyn Write) -> anyhow
         Command::Check(arguments) => plan::check(session, &arguments, out).await,
         Command::Explain(arguments) => plan::explain(session, &arguments, out).await,
         Command::Diff(arguments) => diff::run(session, &arguments, out).await,
+        Command::Rollout(arguments) => rollout::run(session, &arguments, out).await,
         Command::History(arguments) => history::list(session, &arguments, out).await,
         Command::Rollback(arguments) => history::roll_back(session, &arguments, out).await,
         Command::Snapshot(SnapshotCommand::Create(arguments)) => snapshot::create(session, &arguments, out).await,

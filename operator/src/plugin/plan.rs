@@ -1,7 +1,6 @@
 //! `check` and `explain`: a pod of the job's own image plans it, so that the same planner checks and runs it.
 
-use std::io::{Read, Write};
-use std::path::Path;
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -9,12 +8,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{DeleteParams, LogParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use tiderace_crds::MANIFEST_BYTES_MAX;
 use tiderace_crds::admin::JOB_DIRECTORY;
 use tiderace_crds::admin::v1::{PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, PlanCheckReply};
-use tiderace_crds::v1alpha1::{Manifest, StreamingJob};
+use tiderace_crds::v1alpha1::StreamingJob;
 
 use super::cli::{CheckArgs, ExplainArgs, PlanningArgs};
+use super::diff::statements;
+use super::manifests::{Texts, Wanted, for_each_job, only_job};
 use super::status::jobs;
 use super::{Outcome, Session, explain_error};
 use crate::model::names;
@@ -35,10 +35,21 @@ pub(super) struct Previous<'a> {
 
 /// Reports all errors in a manifest.
 pub(crate) async fn check(session: &Session, arguments: &CheckArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let Some(job) = read_manifest(&arguments.filename, out)? else { return Ok(Outcome::Unhealthy) };
-    let reply = check_plan(session, &job, None, &arguments.planning).await?;
-    write_reply(&job.name_any(), &reply, out)?;
-    Ok(if reply.valid { Outcome::Done } else { Outcome::Unhealthy })
+    let check = async |session: &Session, wanted: Wanted, out: &mut dyn Write| {
+        let job = with_texts(session, wanted).await?;
+        let reply = check_plan(session, &job, None, &arguments.planning).await?;
+        write_reply(&job.name_any(), &reply, out)?;
+        Ok(if reply.valid { Outcome::Done } else { Outcome::Unhealthy })
+    };
+    for_each_job(session, &arguments.filename, out, check).await
+}
+
+/// The job, with its statements inline if its file has some of their ConfigMaps.
+async fn with_texts(session: &Session, Wanted { mut job, texts, .. }: Wanted) -> anyhow::Result<StreamingJob> {
+    if !texts.is_empty() {
+        job.spec = names::with_inline(&job.spec, &statements(session, &job.spec, &texts).await?);
+    }
+    Ok(job)
 }
 
 /// Plans a job in a pod, and compares it with `previous`.
@@ -78,8 +89,8 @@ pub(super) fn write_reply(job: &str, reply: &PlanCheckReply, out: &mut dyn Write
 /// Shows what a job runs.
 pub(crate) async fn explain(session: &Session, arguments: &ExplainArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let job = match (&arguments.filename, &arguments.job) {
-        (Some(path), _) => match read_manifest(path, out)? {
-            Some(job) => job,
+        (Some(path), _) => match only_job(path, out)? {
+            Some(wanted) => with_texts(session, wanted).await?,
             None => return Ok(Outcome::Unhealthy),
         },
         (None, Some(name)) => session.job(name).await?,
@@ -90,40 +101,6 @@ pub(crate) async fn explain(session: &Session, arguments: &ExplainArgs, out: &mu
         plan(session, &job, None, &arguments.planning, &["explain", "--format", arguments.format.word(), JOB_DIRECTORY]).await?;
     out.write_all(log.as_bytes())?;
     Ok(Outcome::Done)
-}
-
-/// Reads a job from a file; prints the errors and returns `None` if it is invalid.
-fn read_manifest(path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<StreamingJob>> {
-    parse_manifest(&read_text(path)?, path, out)
-}
-
-pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
-    let mut text = String::new();
-    let limit = MANIFEST_BYTES_MAX as u64 + 1;
-    let read = if path == Path::new("-") {
-        std::io::stdin().lock().take(limit).read_to_string(&mut text)
-    } else {
-        std::fs::File::open(path).and_then(|file| file.take(limit).read_to_string(&mut text))
-    };
-    read.with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(text)
-}
-
-pub(super) fn parse_manifest(text: &str, path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<StreamingJob>> {
-    match Manifest::parse(text) {
-        Ok(manifest) => Ok(Some(manifest.job)),
-        Err(invalid) => {
-            for problem in &invalid.problems {
-                let position = problem.place.map(|p| format!(" at line {}, column {}", p.line, p.column)).unwrap_or_default();
-                writeln!(out, "error{position}: {}", problem.message)?;
-                if let Some(hint) = &problem.hint {
-                    writeln!(out, "  hint: {hint}")?;
-                }
-            }
-            writeln!(out, "{}: invalid manifest; {} error(s)", path.display(), invalid.problems.len())?;
-            Ok(None)
-        }
-    }
 }
 
 /// Runs a pod that plans `job`, and returns its output.
@@ -137,7 +114,7 @@ async fn plan(
     let image = image(session, job, planning).await?;
     let job = &mut job.clone();
     if !job.spec.sql_include.is_empty() {
-        let statements = super::diff::statements(session, &job.spec).await?;
+        let statements = statements(session, &job.spec, &Texts::new()).await?;
         job.spec = names::with_inline(&job.spec, &statements);
     }
 

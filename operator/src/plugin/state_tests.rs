@@ -127,6 +127,36 @@ async fn diff_fails_until_the_manifest_names_the_revision_that_drops_state() {
 }
 
 #[tokio::test]
+async fn diff_names_the_revision_with_the_defaults_that_an_edit_takes() {
+    let resources = json!({"cpuRequest": "100m"});
+    let (session, _) = session_with("Dropped", 3, |job| job["status"]["defaults"] = json!([{"resources": resources}]));
+    assert!(diff(&session, &live_spec()).await.1.contains("already deployed"));
+
+    let mut applied = spec("SELECT 3");
+    applied["replicas"] = json!(3);
+    applied["resources"] = resources;
+    let (_, text) = diff(&session, &spec("SELECT 3")).await;
+    assert!(text.contains(&format!("allowDroppedState: {}", revision(&applied))), "{text}");
+}
+
+#[tokio::test]
+async fn diff_of_several_jobs_reads_their_config_maps_from_the_file_and_gives_the_worst_outcome() {
+    let (session, calls) = session("Dropped", 3);
+    let mut edited = spec("SELECT 3");
+    edited["sql"]["include"] = json!([{"name": "team", "key": "a.sql"}]);
+    let map = json!({"kind": "ConfigMap", "metadata": {"name": "team"}, "data": {"a.sql": "SET a = b"}});
+    let mut invalid = manifest(&json!({"sql": {"inlined": "SELECT 1"}}));
+    invalid["metadata"]["name"] = json!("misspelled");
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{invalid}\n---\n{map}\n---\n{}", manifest(&edited))).unwrap();
+    let (outcome, text) = command(&session, &["diff", "-f", file.path().to_str().unwrap()]).await;
+    assert!(text.ends_with("0 of 2 jobs passed\ninvalid: misspelled\nwould drop state: orders\n"), "{text}");
+    assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
+    assert!(bodies(&calls, "POST")[1]["data"]["job.yaml"].as_str().unwrap().contains("SET a = b"));
+}
+
+#[tokio::test]
 async fn diff_gives_no_verdict_with_an_old_image_that_the_change_would_replace() {
     let (session, _) = session("Kept", 0);
     let file = tempfile::NamedTempFile::new().unwrap();

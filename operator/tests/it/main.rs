@@ -21,6 +21,7 @@ mod operator;
 mod ordered_state;
 mod pace;
 mod pods;
+mod rollouts;
 mod room;
 mod serving;
 mod several_workers;

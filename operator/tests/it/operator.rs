@@ -132,6 +132,14 @@ impl Timeline {
         self.world.clock.load(Ordering::SeqCst)
     }
 
+    /// Every job gets a full pass, as from a new operator or after a change of a ConfigMap.
+    pub fn wake_all(&mut self) {
+        for (name, due) in &mut self.due {
+            self.world.context.mark_changed((NAMESPACE.to_owned(), name.clone()));
+            *due = 0;
+        }
+    }
+
     /// What watches do with changes.
     fn deliver_changes(&mut self) {
         let soon = self.now() + 100;
@@ -155,10 +163,10 @@ impl Timeline {
                     self.due.insert(name, soon);
                 }
             } else if let Some(job) = object["metadata"]["labels"]["tiderace.dev/job"].as_str()
-                && self.due.contains_key(job)
+                && let Some(due) = self.due.get_mut(job)
             {
                 context.mark_setting_changed(key(job));
-                self.due.insert(job.to_owned(), soon);
+                *due = soon.min(*due);
             }
         }
     }

@@ -169,6 +169,10 @@ async fn readers_come_and_go_without_the_workers_and_outlast_an_edit() {
     world.passes(10).await;
     assert_eq!(server.get(kinds[0], "orders-read").unwrap()["spec"], set["spec"]);
 
+    world.change(json!({"sql": {"inline": "SELECT nope"}, "template": {"spec": {"nodeSelector": {"pool": "other"}}}}));
+    until_reason(&mut world, "Stalled", "PlanInvalid").await;
+    assert_eq!(server.get(kinds[0], "orders-read").unwrap()["spec"], set["spec"], "a refused edit reaches no reader");
+
     world.change(json!({"serving": {"replicas": 0}}));
     world.passes(6).await;
     assert!(readers().iter().all(Option::is_none) && !mounted(&server, "roles.json").contains("tiderace.reader"));

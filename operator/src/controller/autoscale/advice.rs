@@ -16,7 +16,7 @@ pub(super) fn advise(policy: &Policy, load: &Load) -> Advice {
     let why = if replicas > policy.replicas_max {
         message.push_str("; the job cannot have enough workers: raise resources.cpu, or maxParallelism in a new job");
         Why::AtLimit
-    } else if matches!(why, Why::SinkLimited | Why::SourceLimited | Why::InputLimited) {
+    } else if matches!(why, Why::SinkLimited | Why::SourceLimited | Why::InputLimited | Why::Throttled) {
         Why::FallingBehind
     } else if why == Why::CatchingUp {
         Why::WithinTarget

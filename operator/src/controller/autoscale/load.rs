@@ -19,6 +19,8 @@ pub(crate) struct Load {
     pub busiest: f64,
     /// The mean utilization of the cores.
     pub mean: f64,
+    /// The share of the time in which the worker that is worst off had work, but no CPU.
+    pub throttled: f64,
     pub read_rate: f64,
     pub arrival_rate: f64,
     /// The unread rows at each reading, oldest first. Empty if no source tells.
@@ -78,6 +80,7 @@ impl Load {
             workers: workers.len() as u32,
             busiest: busiest.busiest,
             mean: workers.iter().map(|worker| worker.mean).sum::<f64>() / workers.len() as f64,
+            throttled: workers.iter().map(|worker| worker.throttled_seconds / seconds).fold(0.0, f64::max),
             read_rate,
             arrival_rate: (read_rate + growth / seconds).max(0.0),
             backlogs,
@@ -108,6 +111,7 @@ impl Load {
 struct WorkerLoad {
     busiest: f64,
     mean: f64,
+    throttled_seconds: f64,
     rows: f64,
     partitions: f64,
 }
@@ -124,6 +128,7 @@ impl WorkerLoad {
         Some(Self {
             busiest: cores.iter().copied().reduce(f64::max)?,
             mean: cores.iter().sum::<f64>() / cores.len() as f64,
+            throttled_seconds: last.throttled_seconds - first.throttled_seconds,
             rows: last.rows_in - first.rows_in,
             partitions: last.partitions,
         })

@@ -35,6 +35,7 @@ pub(crate) struct Reading {
 pub(super) struct Worker {
     pub cores: BTreeMap<String, Core>,
     pub rows_in: f64,
+    pub throttled_seconds: f64,
     /// The most partitions that it has of one source.
     pub partitions: f64,
     /// Changes when the worker starts again or returns to a checkpoint.
@@ -87,6 +88,7 @@ impl Reading {
         match name {
             "tiderace_core_busy_seconds_total" => worker.cores.entry(label("core")).or_default().busy_seconds = value,
             "tiderace_core_idle_seconds_total" => worker.cores.entry(label("core")).or_default().idle_seconds = value,
+            "tiderace_throttled_seconds_total" => worker.throttled_seconds = value,
             "tiderace_state_bytes" => worker.cores.entry(label("core")).or_default().state_bytes = value,
             "tiderace_state_budget_bytes" => worker.cores.entry(label("core")).or_default().budget_bytes = value,
             "tiderace_rows_in_total" => {

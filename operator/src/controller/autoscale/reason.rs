@@ -21,6 +21,8 @@ pub(crate) enum Why {
     /// The job needs more than `maxReplicas`.
     AtLimit,
     SinkLimited,
+    /// The workers share their cores, and get too little of them to be measured.
+    Throttled,
     /// More workers would have nothing to read.
     SourceLimited,
     NoGain,

@@ -3,6 +3,8 @@
 use super::load::{SATURATED, SPARE};
 use super::{Load, Policy, Why};
 
+/// From this share of the time without a CPU on, the cores' utilization says nothing about the job's size.
+const THROTTLED: f64 = 0.25;
 /// How far the utilization may exceed its target, as a share of the target, before the job grows.
 const TOLERANCE: f64 = 0.2;
 /// A scale-down is worth its pause if this share of the workers suffices.
@@ -93,7 +95,13 @@ impl Judged<'_> {
 
         // The second bound keeps a high target reachable.
         let is_overloaded = demand > (policy.target * (1.0 + TOLERANCE)).min(f64::midpoint(policy.target, 1.0));
-        if self.is_sink_limited() {
+        if load.throttled >= THROTTLED {
+            let more = format!(
+                "; a worker waited for a CPU for {:.0} % of the time: raise resources.cpuRequest",
+                load.throttled * 100.0
+            );
+            self.explain(load.workers, Why::Throttled, &more)
+        } else if self.is_sink_limited() {
             let unsent = if self.is_outbox_late() { format!(" by {:.0} rows", load.unsent_rows) } else { String::new() };
             self.explain(load.workers, Why::SinkLimited, &format!("; a sink is behind{unsent}, and another size would not help"))
         } else if is_late || is_overloaded {

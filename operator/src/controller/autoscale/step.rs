@@ -101,7 +101,7 @@ impl AutoscaleStep<'_> {
             self.grow(sizing);
         } else if sizing.replicas < current {
             self.shrink(sizing, waiting);
-        } else if matches!(sizing.why, Why::SinkLimited | Why::SourceLimited) {
+        } else if matches!(sizing.why, Why::SinkLimited | Why::SourceLimited | Why::Throttled) {
             self.warn(sizing.why, sizing.message);
         } else {
             self.keep(sizing.why, sizing.message);

@@ -25,6 +25,8 @@ struct Model {
     hot_share: f64,
     /// Capacity grows with the workers to this power.
     efficiency: f64,
+    /// The share of the time in which other pods take the CPU.
+    throttled_share: f64,
     sink_rate: f64,
     /// Whether a slow sink shows in the metrics.
     is_sink_visible: bool,
@@ -47,6 +49,7 @@ struct Model {
 const PLAIN: Model = Model {
     hot_share: 0.0,
     efficiency: 0.9,
+    throttled_share: 0.0,
     sink_rate: f64::INFINITY,
     is_sink_visible: true,
     outbox_rate: f64::INFINITY,
@@ -192,8 +195,10 @@ impl Simulation {
             let idle = (((self.now - self.started) as f64 - *busy) * 1000.0).round() / 1000.0;
             let state = model.state_bytes / f64::from(size);
             let partitions = (model.partitions + size - 1 - ordinal) / size;
+            let throttled = (self.now - self.started) as f64 * model.throttled_share;
             let mut page = format!(
-                "tiderace_core_busy_seconds_total{{core=\"0\"}} {busy}\ntiderace_core_idle_seconds_total{{core=\"0\"}} {idle}\n\
+                "tiderace_throttled_seconds_total {throttled}\n\
+                 tiderace_core_busy_seconds_total{{core=\"0\"}} {busy}\ntiderace_core_idle_seconds_total{{core=\"0\"}} {idle}\n\
                  tiderace_rows_in_total{{source=\"t\"}} {read}\ntiderace_source_partitions{{source=\"t\"}} {partitions}\n\
                  tiderace_state_bytes{{core=\"0\"}} {state}\ntiderace_state_budget_bytes{{core=\"0\"}} {BUDGET_BYTES}\n\
                  tiderace_checkpoint_size_bytes 1000\ntiderace_checkpoint_state_bytes {state}\n\
@@ -317,6 +322,16 @@ fn a_slow_sink_neither_adds_nor_removes_workers() {
     let mut job = Simulation::new(Model { sink_rate: 500.0, ..PLAIN }, 4, json!({"maxReplicas": 16, "scaleDownDelaySeconds": 0}));
     job.run(DAY, |_| 2000.0);
     assert_eq!((job.sizes(), job.status.reason.as_str(), job.count("ScalingLimited")), (vec![], "SinkLimited", 1));
+}
+
+#[test]
+fn throttling_is_not_taken_for_load() {
+    let mut job = Simulation::of(Model { throttled_share: 0.6, ..PLAIN }, 1);
+    job.run(HOUR, |_| 2000.0);
+    assert_eq!((job.sizes(), job.status.reason.as_str()), (vec![], "Throttled"));
+    job.model = PLAIN;
+    job.run(HOUR, |_| 2000.0);
+    assert!(job.size() > 1);
 }
 
 #[test]

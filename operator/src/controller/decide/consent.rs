@@ -66,7 +66,7 @@ impl Pass<'_> {
             if let Some(verdict) = self.judge_restore(&image) {
                 return verdict;
             }
-        } else if (self.is_autoscaled() || matches!(self.mode(), Some(UpgradeMode::Savepoint | UpgradeMode::LastState)))
+        } else if self.needs_consent()
             && !self.is_restoring()
             && !allows_dropping(&self.job.spec, &revision)
             && let Some(what) = self.foreseen_loss(&revision, &image)
@@ -81,6 +81,15 @@ impl Pass<'_> {
         }
 
         self.unavailable_worker().map_or(Verdict::Valid { revision, image }, Verdict::Missing)
+    }
+
+    /// Whether a change that would drop state waits for `allowDroppedState`.
+    fn needs_consent(&self) -> bool {
+        match self.mode() {
+            Some(UpgradeMode::Savepoint | UpgradeMode::LastState) => true,
+            Some(UpgradeMode::Stateless) => self.is_autoscaled(),
+            None => self.is_autoscaled() || self.is_rolling_out(),
+        }
     }
 
     /// Why no change can begin while survivors do the work of lost workers.

@@ -26,6 +26,7 @@ mod replies;
 mod rescale;
 mod resumed;
 mod rollback;
+mod rollout;
 mod serving;
 mod start;
 mod state_lost;
@@ -161,6 +162,7 @@ impl Pass<'_> {
         }
 
         self.count_pods();
+        self.note_inputs();
         self.note_serving();
         self.note_count();
         self.record_progress();
@@ -193,6 +195,7 @@ impl Pass<'_> {
         self.update_marker();
         self.autoscale(&verdict);
         self.set_conditions(&verdict);
+        self.end_failed_turn();
 
         if exceptional_budget(&self.status) != exceptional_budget(self.before) {
             // Only a full pass finds the disruption budget outdated, and no watch asks for one.
@@ -493,6 +496,7 @@ impl Pass<'_> {
             || self.awaits_copies()
             || self.awaits_node()
             || self.awaits_readers()
+            || self.holds_up_rollout()
             || (self.has_several() && !self.is_serving())
             || !self.observed.warnings.is_empty();
         self.only_polls = !waits && self.requeue_ms == poll_ms;

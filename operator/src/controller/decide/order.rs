@@ -14,6 +14,7 @@ use super::consent::IN_USE_CODE;
 use super::rescale::image_of_return;
 use super::verdict::Verdict;
 use super::{Job, Pass, Replies, worker_count};
+use crate::controller::rollout;
 use crate::controller::snapshots::{RestoreFacts, SnapshotFacts};
 use crate::model::names;
 
@@ -37,6 +38,8 @@ pub struct ChangeFacts {
     pub(crate) changed_include: Option<String>,
     /// Around a rescale in place, the replies of the pods that are not workers: spares, and those that only hand over their state.
     pub(crate) other_pods: Replies,
+    /// The job's defaults, and its part in a rollout.
+    pub(crate) inputs: Option<rollout::Facts>,
 }
 
 /// The mode that applies. The operator's default leaves out jobs that cannot keep state.
@@ -45,8 +48,11 @@ pub(crate) fn upgrade_mode(
     status: &StreamingJobStatus,
     default: Option<UpgradeMode>,
 ) -> Option<UpgradeMode> {
-    let can_keep = spec.has_durable_storage() || status.state.revision.is_some();
-    spec.upgrade.as_ref().and_then(|upgrade| upgrade.mode).or(default.filter(|_| can_keep))
+    spec.upgrade.as_ref().and_then(|upgrade| upgrade.mode).or(default.filter(|_| can_keep_state(spec, status)))
+}
+
+fn can_keep_state(spec: &StreamingJobSpec, status: &StreamingJobStatus) -> bool {
+    spec.has_durable_storage() || status.state.revision.is_some()
 }
 
 /// Whether the manifest lets `revision` drop state.
@@ -164,7 +170,12 @@ impl Pass<'_> {
         let ChangeFacts { default_mode, changed_include, .. } = &self.observed.change;
         // Others can edit an included ConfigMap, so only the job's own manifest may let that drop its state.
         let is_protected = changed_include.is_some() && matches!(default_mode, None | Some(UpgradeMode::Stateless));
-        upgrade_mode(&self.job.spec, &self.status, if is_protected { Some(UpgradeMode::LastState) } else { *default_mode })
+        let spec = &self.job.spec;
+        let mode = upgrade_mode(spec, &self.status, if is_protected { Some(UpgradeMode::LastState) } else { *default_mode });
+
+        // The mode is about the job's own edits. A rollout keeps all state that can be kept.
+        let must_keep = self.is_rolling_out() && can_keep_state(spec, &self.status) && mode != Some(UpgradeMode::Savepoint);
+        if must_keep { Some(UpgradeMode::LastState) } else { mode }
     }
 
     pub(super) fn policy(&self, revision: &str, restores: bool) -> StatePolicy {

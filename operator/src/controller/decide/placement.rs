@@ -40,6 +40,16 @@ impl Pass<'_> {
         Some(Reason::new("WorkersShareNode", message))
     }
 
+    /// Warns if workers that wait for each other have no cores of their own.
+    pub(super) fn shared_cores(&self) -> Option<Reason> {
+        let request = self.job.spec.shared_cpu().filter(|_| self.has_several())?;
+        let message = format!(
+            "each worker requests only {request} of CPU, and one that gets too little holds up the others: set \
+             spec.resources.cpuRequest to the value of cpu"
+        );
+        Some(Reason::new("WorkersShareCores", message))
+    }
+
     /// Whether a worker would move to a new node. No watch reports one.
     pub(super) fn awaits_node(&self) -> bool {
         has_failover(&self.status.workers) && self.shared_node().is_some()
@@ -57,7 +67,11 @@ impl Pass<'_> {
             1 => "one worker has only one copy of its state, and the job would lose that with its volume",
             _ => "two workers keep their state if one is lost, but the job would wait for it",
         };
-        let field = if self.job.spec.autoscale.is_some() { "spec.autoscale.minReplicas" } else { "spec.replicas" };
+        let field = match &self.job.spec.autoscale {
+            Some(autoscale) if autoscale.max_replicas < FAILOVER_WORKERS_MIN => "spec.autoscale.minReplicas and maxReplicas",
+            Some(_) => "spec.autoscale.minReplicas",
+            None => "spec.replicas",
+        };
         let message = format!("{effect}: set {field} to at least {FAILOVER_WORKERS_MIN}");
         Some(Wanted { kind: FAILOVER_AT_RISK, status: "True", reason: TOO_FEW_WORKERS, message })
     }

@@ -33,7 +33,7 @@ impl Pass<'_> {
             }
     }
 
-    fn is_stable(&self) -> bool {
+    pub(super) fn is_stable(&self) -> bool {
         self.status.deployed.as_ref().is_none_or(|deployed| self.status.stable_revision.as_ref() == Some(&deployed.revision))
     }
 
@@ -95,7 +95,8 @@ impl Pass<'_> {
     }
 
     fn wanted_rollback(&self) -> Option<String> {
-        let is_asked = self.job.spec.upgrade.as_ref().is_some_and(|upgrade| upgrade.rollback == Rollback::Automatic);
+        let is_automatic = self.job.spec.upgrade.as_ref().is_some_and(|upgrade| upgrade.rollback == Rollback::Automatic);
+        let is_asked = is_automatic || self.is_rolling_out();
         let operation = self.status.operation.as_ref();
         let current = operation
             .and_then(|operation| operation.target_revision.clone())
@@ -112,9 +113,10 @@ impl Pass<'_> {
         let limit = self.progress_limit();
         let is_late = self.now.duration_since(since).as_secs() > i64::from(limit);
         let has_failed = is_late && self.failures() > 0 && self.rollback_target().is_some();
-        has_failed.then(|| {
+        let text = || {
             format!("the updated job did not become stable within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
-        })
+        };
+        has_failed.then(text).or_else(|| self.failed_rollout())
     }
 
     /// The reason to give up on an operation that is still starting a change.
@@ -127,9 +129,14 @@ impl Pass<'_> {
             _ => false,
         };
 
-        (is_over && self.rollback_target().is_some()).then(|| {
-            format!("the updated job was not ready within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
-        })
+        let text =
+            || format!("the updated job was not ready within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause());
+        (is_over && self.rollback_target().is_some()).then(text).or_else(|| self.failed_rollout())
+    }
+
+    /// A rollout that has given up doesn't wait for the deadline.
+    fn failed_rollout(&self) -> Option<String> {
+        self.rollout_failure().filter(|_| self.rollback_target().is_some())
     }
 
     /// The worker's failure cause, if one was reported.

@@ -65,7 +65,7 @@ impl Pass<'_> {
         match (self.count(), self.job.spec.replicas) {
             _ if super::wants_restore(self.job, &self.status) => "spec.restoreFrom changed".to_owned(),
             (count, wanted) if count != wanted => format!("the job is rescaled from {count} to {wanted} workers"),
-            _ => "the manifest changed".to_owned(),
+            _ => self.rollout_text().unwrap_or_else(|| "the manifest changed".to_owned()),
         }
     }
 

@@ -208,7 +208,7 @@ impl Pass<'_> {
 
         let mut warnings = self.observed.warnings.clone();
         warnings.retain(|warning| warning.reason != "VolumeResizeFailed");
-        warnings.extend(self.missing_output());
+        warnings.extend(self.reported_warnings());
         warnings.extend(self.endangered_volumes());
         warnings.extend(self.pods().flat_map(|pod| pod.warnings.clone()));
         warnings.extend(self.resize_problem());
@@ -218,6 +218,8 @@ impl Pass<'_> {
         warnings.extend(self.unreachable_worker());
         warnings.extend(self.held_restart());
         warnings.extend(self.shared_node());
+        warnings.extend(self.shared_cores());
+        warnings.extend(self.rollout_warning());
         warnings
     }
 

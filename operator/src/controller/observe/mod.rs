@@ -41,6 +41,7 @@ use crate::controller::plan_check::needs_check;
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::{START_ORDER_VERSION, TemplateInput, beyond_restricted, order_of, workers_of};
 use crate::controller::revisions::{is_at_size, revision};
+use crate::controller::rollout::Resolved;
 use crate::controller::serving::{self, ServingChanges};
 use crate::controller::validation::invalid;
 use crate::model::names;
@@ -178,18 +179,19 @@ impl Context {
     /// Reads the job's state from the cluster.
     pub(crate) async fn observe_job(
         &self,
-        job: &Job,
+        resolved: Resolved,
         status: &StreamingJobStatus,
         fresh_start_nonce: Option<String>,
     ) -> Result<Observation, kube::Error> {
+        let job = &resolved.job;
         let now = self.now();
         self.follow_secrets(job);
 
-        let (statements, (set, pods)) = join(self.statements(job), self.set_and_pods(job)).await;
+        let (set, pods) = self.set_and_pods(job).await;
         let set = set?;
         let pods = pods?;
 
-        let (statements, statements_version, mut target) = match statements? {
+        let (statements, statements_version, mut target) = match resolved.statements {
             Ok((text, version)) => {
                 let target = self.target(job, status, &text);
                 (Some(text), version, target)
@@ -211,7 +213,8 @@ impl Context {
             target = Target::Missing(problem);
         }
 
-        let kept_image = image_of_rescale(job, status, statements.as_deref());
+        let rescale_image = image_of_rescale(job, status, statements.as_deref());
+        let kept_image = status.deployed.as_ref().filter(|_| resolved.keeps_image).map(|kept| &kept.image).or(rescale_image);
         let image = job.spec.image.as_ref().or(kept_image).unwrap_or(&self.options.default_image).clone();
         found.warnings = self.cache.passes.warnings(&job.uid);
         self.check_privileges(subject, &image, set.runs_with_more, &mut target, &mut found);
@@ -220,7 +223,7 @@ impl Context {
         self.read_events(job, set.all, set.facts.as_ref(), status, &mut facts, now).await?;
 
         let (secrets, has_orphans) = self.observe_secrets(subject, &set, &mut found).await?;
-        let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
+        let mut serving = self.observe_serving(job, status, &target, secrets.0.as_ref()).await?;
         found.add_serving(&own, &mut serving);
 
         let (queried, other_pods) = self.ask_workers(subject, &set, secrets.0.as_ref(), &mut facts).await;
@@ -270,7 +273,8 @@ impl Context {
 
         let change = self.observe_change(job, status, &observed, set.template_order).await?;
         let changed_include = self.changed_include(job, status, revision.as_deref().zip(statements.as_deref())).await?;
-        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), changed_include, other_pods, ..change };
+        let inputs = Some(resolved.facts);
+        observed.change = ChangeFacts { is_rescale: rescale_image.is_some(), changed_include, other_pods, inputs, ..change };
 
         Ok(Observation {
             observed,

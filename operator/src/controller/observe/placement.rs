@@ -17,7 +17,7 @@ use crate::controller::decide::{Observed, crowded_node, has_failover};
 use crate::controller::preflight::NODES_READ_MAX;
 use crate::model::names;
 
-/// For how long a node counts as new. Only a new node makes a worker move, so an upgrade of the operator moves none.
+/// For how long a node counts as new. Only a new node makes a worker move, so a placement that has lasted is left alone.
 const NEW_FOR: SignedDuration = SignedDuration::from_hours(1);
 
 impl Context {

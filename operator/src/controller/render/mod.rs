@@ -16,7 +16,9 @@ mod readers;
 mod restricted;
 mod serving;
 
+pub(crate) use merge::merge;
 pub use pod::CheckSize;
+pub(crate) use pod::forbidden as forbidden_in_template;
 pub(crate) use pod::{CHECK_SIZES, amounts_of, can_grow_in_place, has_shared_checkpoints, module_mounts, order_of, workers_of};
 pub use restricted::beyond_restricted;
 
@@ -216,6 +218,10 @@ impl TemplateInput<'_> {
         if self.spec.sql_config_maps().next().is_some() {
             data["job.sql"] = json!(self.statements);
             bytes += self.statements.len();
+        }
+
+        if let Some(request) = self.spec.shared_cpu() {
+            data[names::CPU_REQUEST_KEY] = json!(request);
         }
 
         if bytes > CONFIG_MAP_BYTES_MAX - 4096 {

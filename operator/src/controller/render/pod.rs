@@ -1,14 +1,15 @@
 //! The worker's pod template.
 //!
-//! It meets the "restricted" Pod Security Standard, and its requests equal its limits in whole cores, so that the kubelet's static CPU manager
-//! gives it cores of its own.
+//! It meets the "restricted" Pod Security Standard, and unless it shares cores its requests equal its limits, so that the
+//! kubelet's static CPU manager gives it cores of its own.
 
 use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{RESCALE_VARIABLE, StartOrder};
 use tiderace_crds::admin::{
     ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, NODE_VARIABLE,
     OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE, PEER_PORT, PEERS_VARIABLE, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY,
-    PREVIOUS_PLAN_VERSION_VARIABLE, SECRETS_DIRECTORY, START_VARIABLE, TLS_DIRECTORY, WORK_DIRECTORY, ZONE_VARIABLE,
+    PREVIOUS_PLAN_VERSION_VARIABLE, SECRETS_DIRECTORY, SHARES_CORES_VARIABLE, START_VARIABLE, TLS_DIRECTORY, WORK_DIRECTORY,
+    ZONE_VARIABLE,
 };
 use tiderace_crds::v1alpha1::StreamingJobSpec;
 
@@ -153,7 +154,6 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
 
 fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_seconds: u32, mounts: &[Value]) -> Value {
     let is_first = version == 1;
-    let amounts = amounts_of(plan.spec);
     let probe = |path: &str, period: u32, failures: u32| {
         json!({
             "httpGet": {"path": path, "port": "health", "scheme": "HTTP"},
@@ -173,7 +173,7 @@ fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_se
             {"name": "admin", "containerPort": ADMIN_PORT, "protocol": "TCP"},
             {"name": "health", "containerPort": HEALTH_PORT, "protocol": "TCP"},
         ],
-        "resources": {"requests": amounts, "limits": amounts},
+        "resources": resources_of(plan.spec),
         "volumeMounts": mounts,
         "startupProbe": probe("/startupz", 1, START_SECONDS[usize::from(!is_first)]),
         "livenessProbe": probe("/livez", 10, 6),
@@ -201,6 +201,10 @@ fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_se
         push(&mut container["env"], json!({"name": "XDG_CACHE_HOME", "value": format!("{WORK_DIRECTORY}/.cache")}));
     }
 
+    if plan.spec.shared_cpu().is_some() {
+        push(&mut container["env"], json!({"name": SHARES_CORES_VARIABLE, "value": "true"}));
+    }
+
     if let (Some(endpoint), Some(environment)) = (plan.otlp_endpoint, container["env"].as_array_mut()) {
         environment.push(json!({"name": OTLP_VARIABLE, "value": endpoint}));
         let attributes = format!("k8s.namespace.name={},tiderace.deploy_epoch={epoch}", plan.namespace);
@@ -211,6 +215,16 @@ fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_se
 }
 
 /// The requests and limits of the worker's container.
+pub(super) fn resources_of(spec: &StreamingJobSpec) -> Value {
+    let limits = amounts_of(spec);
+    let mut requests = limits.clone();
+    if let Some(request) = spec.shared_cpu() {
+        requests["cpu"] = json!(format!("{}m", request.millicores()));
+    }
+    json!({"requests": requests, "limits": limits})
+}
+
+/// The limits of the worker's container.
 pub(crate) fn amounts_of(spec: &StreamingJobSpec) -> Value {
     let resources = spec.resources.clone().unwrap_or_default();
     let cpu = resources.cpu.map_or_else(|| names::CPU_DEFAULT.to_owned(), |cpu| cpu.to_string());
@@ -380,16 +394,19 @@ pub(crate) const CHECK_SIZES: [CheckSize; 3] = [CheckSize::Small, CheckSize::Eve
 impl CheckSize {
     fn resources(self, worker: &Value) -> Value {
         let memory = |bytes: u64, text: &str| {
-            let has = worker["memory"].as_str().and_then(tiderace_crds::quantity::bytes);
-            if has.is_some_and(|has| has < bytes) { worker["memory"].clone() } else { json!(text) }
+            let has = worker["limits"]["memory"].as_str().and_then(tiderace_crds::quantity::bytes);
+            if has.is_some_and(|has| has < bytes) { worker["limits"]["memory"].clone() } else { json!(text) }
         };
+        let requested = &worker["requests"]["cpu"];
+        let is_less = requested.as_str().and_then(tiderace_crds::quantity::thousandths).is_some_and(|has| has < 100);
+        let cpu = if is_less { requested.clone() } else { json!("100m") };
 
         // Set a CPU limit: a namespace with a CPU quota rejects pods without one.
         let most = json!({"cpu": "1", "memory": memory(512 << 20, "512Mi")});
         match self {
-            Self::Small => json!({"requests": {"cpu": "100m", "memory": memory(128 << 20, "128Mi")}, "limits": most}),
+            Self::Small => json!({"requests": {"cpu": cpu, "memory": memory(128 << 20, "128Mi")}, "limits": most}),
             Self::Even => json!({"requests": most, "limits": most}),
-            Self::Worker => json!({"requests": worker, "limits": worker}),
+            Self::Worker => worker.clone(),
         }
     }
 }
@@ -415,7 +432,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         "name": "check",
         "image": plan.image,
         "args": ["check", "--format", "json", "--termination-log", "/dev/termination-log", JOB_DIRECTORY],
-        "resources": size.resources(&worker["resources"]["limits"]),
+        "resources": size.resources(&worker["resources"]),
         "volumeMounts": [
             {"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true},
             {"name": "tmp", "mountPath": "/tmp"},
@@ -509,7 +526,7 @@ pub(super) fn check_labels(job: &str) -> Value {
 
 /// Why a user's template can't be merged, if it would override something that a worker needs.
 #[must_use]
-pub(super) fn forbidden(template: &Value) -> Option<String> {
+pub(crate) fn forbidden(template: &Value) -> Option<String> {
     let refuse =
         |field: &str| Some(format!("spec.template cannot set {field}: the operator derives it from other fields of the job"));
 

@@ -63,13 +63,14 @@ impl TemplateInput<'_> {
     fn reader_template(&self, serving: &ServingSpec) -> Value {
         let worker = pod::template(self, 0, RENDERER_VERSION, Start::default());
         let size = serving.resources.clone().unwrap_or_default();
-        let mut amounts = pod::amounts_of(self.spec);
-        if let Some(cpu) = &size.cpu {
-            amounts["cpu"] = json!(cpu.to_string());
-        }
-
-        if let Some(memory) = &size.memory {
-            amounts["memory"] = json!(memory.to_string());
+        let mut resources = pod::resources_of(self.spec);
+        for bound in ["requests", "limits"] {
+            if let Some(cpu) = &size.cpu {
+                resources[bound]["cpu"] = json!(cpu.to_string());
+            }
+            if let Some(memory) = &size.memory {
+                resources[bound]["memory"] = json!(memory.to_string());
+            }
         }
 
         let probe = |path: &str, period: u32| json!({"httpGet": {"path": path, "port": "health"}, "periodSeconds": period, "timeoutSeconds": 3, "failureThreshold": 6});
@@ -83,7 +84,7 @@ impl TemplateInput<'_> {
                 "--shutdown-delay=5s", "--log=json",
             ],
             "ports": [{"name": "health", "containerPort": HEALTH_PORT, "protocol": "TCP"}],
-            "resources": {"requests": amounts, "limits": amounts},
+            "resources": resources,
             "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}],
             "livenessProbe": probe("/livez", 10),
             "readinessProbe": probe("/readyz", 1),
