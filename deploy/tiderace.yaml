@@ -106,7 +106,8 @@ spec:
                     minimum: 1
                     type: integer
                   minReplicas:
-                    description: The least number of workers. Defaults to 1.
+                    description: The least number of workers. Defaults to 1; with
+                      `storage.copies` above 1, to 3 or that many, up to `maxReplicas`.
                     format: int64
                     maximum: 32
                     minimum: 1
@@ -284,6 +285,16 @@ spec:
                     nullable: true
                     pattern: ^[1-9][0-9]{0,3}$
                     x-kubernetes-int-or-string: true
+                  cpuRequest:
+                    description: |-
+                      The CPU that is reserved for a worker, such as `100m`, so that small jobs share cores. `cpu` remains its limit and its
+                      number of threads. Defaults to `cpu`. Cluster only.
+                    maxLength: 8
+                    maximum: 1024
+                    minimum: 1
+                    nullable: true
+                    pattern: ^([1-9][0-9]{0,6}m|[1-9][0-9]{0,3}([.][0-9]{1,3})?|0[.][0-9]{0,2}[1-9]0{0,2})$
+                    x-kubernetes-int-or-string: true
                   ephemeralStorage:
                     description: |-
                       The worker's share of its node's disk, such as `10Gi`. Without `storage`, state that exceeds memory spills there. Cluster
@@ -296,7 +307,7 @@ spec:
                   memory:
                     description: |-
                       An amount such as `8Gi` or `512Mi`. For `tiderace run`, the limit on state in memory. In a cluster, the memory of the
-                      worker's container, part of which holds state: at least 128Mi, and 1Gi by default.
+                      worker's container, part of which holds state: at least 96Mi, and 1Gi by default.
                     maxLength: 24
                     minimum: 1
                     nullable: true
@@ -1151,6 +1162,13 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              defaults:
+                description: 'The operator''s defaults for this job: first those that
+                  its next change takes, then those of revisions that are in use.'
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
               deployed:
                 description: The most recently started revision.
                 nullable: true
@@ -1715,6 +1733,39 @@ spec:
                     format: int64
                     minimum: 0
                     type: integer
+                type: object
+              rollout:
+                description: A new default image, new defaults or changed includes
+                  that the job does not run with yet.
+                nullable: true
+                properties:
+                  changes:
+                    description: 'What changes: the default image, the defaults, or
+                      included statements.'
+                    items:
+                      type: string
+                    type: array
+                  message:
+                    description: Why it has failed, or needs consent.
+                    nullable: true
+                    type: string
+                  revision:
+                    description: The revision that the job would then run.
+                    type: string
+                  stage:
+                    description: How far the job is with it.
+                    enum:
+                    - Failed
+                    - NeedsConsent
+                    - Running
+                    - Waiting
+                    - Paused
+                    - Outdated
+                    type: string
+                required:
+                - changes
+                - revision
+                - stage
                 type: object
               rows:
                 description: Row counts of the current epoch, as last reported by

@@ -86,10 +86,11 @@ async fn patch(ns: &Namespace) -> Result<()> {
     Ok(())
 }
 
+/// It leaves out the webhook, whose planner would not start with a broken image.
 async fn configure(ns: &Namespace, more: &[&str]) -> Result<()> {
     let at_a_time = format!("jobs.rollout.maxConcurrent={AT_A_TIME}");
     let small = ["jobs.defaults.resources.cpuRequest=50m", "jobs.defaults.resources.memory=256Mi", &at_a_time];
-    install::operator(ns.cluster(), install::TAG, &[&install::usual_values()[..], &small, more].concat()).await
+    install::operator(ns.cluster(), install::TAG, &[&small, more].concat()).await
 }
 
 fn count(jobs: &[Value], stage: &str) -> usize {
