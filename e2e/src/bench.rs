@@ -37,6 +37,11 @@ const PARALLEL: usize = 16;
 /// How long the steady state is measured.
 const STEADY: Duration = secs(60);
 
+/// How many jobs the rollout changes at a time.
+const ROLLOUT_CONCURRENCY: usize = 20;
+const IMAGE: &str = "localhost/tiderace:e2e";
+const NEXT_IMAGE: &str = "localhost/tiderace:next";
+
 /// The measurements.
 #[derive(Debug, serde::Serialize)]
 pub struct Measurements {
@@ -58,6 +63,9 @@ pub struct Measurements {
     pub(crate) resync_memory_mib: f64,
     /// From a change of a job until the operator has observed it, milliseconds, the median and the worst of twenty.
     pub reaction_ms: (u128, u128),
+    /// Duration of a rollout of another image to all jobs, and the writes for it.
+    pub(crate) rollout_s: f64,
+    pub(crate) rollout_writes: f64,
 }
 
 /// A child process that is killed on drop.
@@ -93,8 +101,8 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// The job and epoch of each fake worker, by pod address.
-type Workers = Arc<Mutex<HashMap<Ipv4Addr, (String, u64)>>>;
+/// The job, epoch and state of each fake worker, by pod address.
+type Workers = Arc<Mutex<HashMap<Ipv4Addr, (String, u64, &'static str)>>>;
 
 /// Runs the benchmark and prints the results.
 pub async fn run(jobs: usize) -> Result<Measurements> {
@@ -112,6 +120,8 @@ pub async fn run(jobs: usize) -> Result<Measurements> {
     println!("  resync                  {:8.1} s", measurements.resync_s);
     println!("  memory after it         {:8.1} MiB", measurements.resync_memory_mib);
     println!("  a change is seen after  {:8} ms, at worst {} ms", measurements.reaction_ms.0, measurements.reaction_ms.1);
+    println!("  rollout, {ROLLOUT_CONCURRENCY} at a time    {:8.1} s", measurements.rollout_s);
+    println!("  writes of it            {:8.0}", measurements.rollout_writes);
     Ok(measurements)
 }
 
@@ -135,7 +145,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
     ];
 
     let outcome = async {
-        let operator = start_operator(cluster).await?;
+        let operator = start_operator(cluster, IMAGE).await?;
         let start = Instant::now();
         apply_all(cluster, jobs).await?;
         until_ready(cluster, jobs).await?;
@@ -169,7 +179,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
 
         // On startup, the operator reconciles every job.
         drop(operator);
-        let operator = start_operator(cluster).await?;
+        let operator = start_operator(cluster, IMAGE).await?;
         let start = Instant::now();
 
         until("the new operator has reconciled every job", secs(180), async || {
@@ -181,6 +191,10 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
 
         let resync_s = start.elapsed().as_secs_f64();
         let resync_writes = writes().await?;
+        let resync_memory_mib = operator.usage()?.1 / f64::from(1 << 20);
+
+        drop(operator);
+        let (rollout_s, rollout_writes) = rollout(cluster, jobs).await?;
         anyhow::Ok(Measurements {
             jobs,
             all_ready_s,
@@ -189,8 +203,10 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
             steady_writes_per_s,
             resync_writes,
             resync_s,
-            resync_memory_mib: operator.usage()?.1 / f64::from(1 << 20),
+            resync_memory_mib,
             reaction_ms,
+            rollout_s,
+            rollout_writes,
         })
     }
     .await;
@@ -202,19 +218,36 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
     outcome
 }
 
+/// Starts an operator with another default image. Returns the seconds and the writes until every job has proven that.
+async fn rollout(cluster: &Cluster, jobs: usize) -> Result<(f64, f64)> {
+    let _operator = start_operator(cluster, NEXT_IMAGE).await?;
+    let start = Instant::now();
+    until("the rollout is complete", secs(3600), async || {
+        tokio::time::sleep(secs(5)).await; // a list of all jobs is dear
+        let list = api(cluster).list(&ListParams::default().match_any()).await?;
+        let done = list.items.iter().filter(|job| job.data["status"]["stableImage"] == NEXT_IMAGE).count();
+        ensure!(done == jobs, "{done} jobs have the image");
+        Ok(())
+    })
+    .await?;
+
+    Ok((start.elapsed().as_secs_f64(), writes().await?))
+}
+
 async fn log_end(what: &str, task: impl Future<Output = Result<()>>) {
     if let Err(error) = task.await {
         eprintln!("bench: the fake {what} ended: {error:#}");
     }
 }
 
-async fn start_operator(cluster: &Cluster) -> Result<Process> {
+async fn start_operator(cluster: &Cluster, image: &str) -> Result<Process> {
     let programs = std::env::current_exe()?.parent().context("the executable has no parent directory")?.to_path_buf();
     let log = std::fs::File::create(cache()?.join("bench-operator.log"))?;
     let kubeconfig = cluster.run(&["kubeconfig"]).await?;
     let operator = Command::new(programs.join("tiderace-operator"))
-        .args(["run", "--default-image", "localhost/tiderace:e2e", "--lease-namespace", NAMESPACE, "--identity", "bench"])
+        .args(["run", "--default-image", image, "--lease-namespace", NAMESPACE, "--identity", "bench"])
         .args(["--health-port", &HEALTH_PORT.to_string(), "--log-format", "json"])
+        .args(["--rollout-max-concurrent", &ROLLOUT_CONCURRENCY.to_string()])
         .env("KUBECONFIG", kubeconfig.trim())
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
@@ -370,7 +403,7 @@ async fn update_pod(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<S
     if !is_check {
         let epoch = pod.labels().get("tiderace.dev/epoch").and_then(|e| e.parse().ok()).unwrap_or_default();
         let job = pod.labels().get("tiderace.dev/job").cloned().unwrap_or_default();
-        workers.lock().unwrap_or_else(PoisonError::into_inner).insert(address, (job, epoch));
+        workers.lock().unwrap_or_else(PoisonError::into_inner).insert(address, (job, epoch, "Running"));
     }
 
     let patch = Patch::Merge(json!({"status": pod_status(pod, address, is_check)}));
@@ -450,10 +483,14 @@ async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> 
             let Ok(length) = stream.read(&mut request).await else { return };
 
             let request = String::from_utf8_lossy(&request[..length]);
-            let worker = workers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).cloned();
-            let (code, body) = match worker {
-                Some((job, epoch)) if request.starts_with("GET /v1/status") => ("200 OK", status_reply(&job, epoch, "Running")),
-                Some(_) if request.starts_with("POST /v1/stop") => ("202 Accepted", json!({})),
+            let (code, body) = match workers.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&address) {
+                Some((job, epoch, state)) if request.starts_with("GET /v1/status") => {
+                    ("200 OK", status_reply(job, *epoch, state))
+                }
+                Some((.., state)) if request.starts_with("POST /v1/stop") => {
+                    *state = "Stopped";
+                    ("202 Accepted", json!({}))
+                }
                 _ => ("404 Not Found", json!({})),
             };
 
@@ -507,6 +544,6 @@ fn status_reply(job: &str, epoch: u64, state: &str) -> Value {
     let rows = rows_by_now();
     json!({
         "job": job, "epoch": epoch, "state": state, "planHash": "sha256:0", "cores": 1, "rowsIn": rows, "rowsOut": rows / 100,
-        "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 1_000_000, "startedMs": 0,
+        "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 1_000_000, "startedMs": 0, "checkpointsCompleted": 1,
     })
 }

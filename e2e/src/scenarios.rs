@@ -16,6 +16,7 @@ mod kept;
 mod life;
 mod load;
 mod neighbours;
+mod node_pool;
 mod observability;
 mod obstacles;
 mod owned;
@@ -117,6 +118,7 @@ pub const ALL: &[Scenario] = &[
     alone!(failover::lost_worker_fails_over),
     Scenario { limit: secs(900), ..alone!(failover::rescales_keep_the_pods) },
     Scenario { limit: secs(1200), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
+    Scenario { limit: secs(1200), ..alone!(node_pool::every_node_is_replaced_and_one_more_is_lost) },
     alone!(serving::clients_follow_a_failover),
     alone!(serving::readers_answer_through_changes),
     alone!(failover::isolated_worker_fails_over),

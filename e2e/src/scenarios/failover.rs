@@ -27,7 +27,7 @@ const SCHEMA: &str = "CREATE TABLE sums (customer bigint PRIMARY KEY, n bigint, 
     CREATE TRIGGER record AFTER UPDATE OR DELETE ON sums FOR EACH ROW EXECUTE FUNCTION record();";
 
 /// Starts the job on three workers.
-async fn start(ns: &Namespace, job: Value) -> Result<Job> {
+pub(super) async fn start(ns: &Namespace, job: Value) -> Result<Job> {
     start_with(ns, job, 3).await
 }
 
@@ -39,7 +39,7 @@ async fn start_with(ns: &Namespace, job: Value, workers: u32) -> Result<Job> {
 }
 
 /// Waits until another worker does the work of the pod `lost`, and completes checkpoints.
-async fn taken_over(job: &Job, lost: &str) -> Result<()> {
+pub(super) async fn taken_over(job: &Job, lost: &str) -> Result<()> {
     let began = Instant::now();
     let host = until("a survivor hosts the lost worker", RECOVERY, async || {
         for pod in job.pods().await?.iter().filter(|pod| pod.name_any() != lost) {

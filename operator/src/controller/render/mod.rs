@@ -12,14 +12,16 @@
 pub mod job_labels;
 mod merge;
 mod pod;
+mod pod_kinds;
 mod readers;
 mod restricted;
 mod serving;
 
 pub(crate) use merge::merge;
-pub use pod::CheckSize;
 pub(crate) use pod::forbidden as forbidden_in_template;
-pub(crate) use pod::{CHECK_SIZES, amounts_of, can_grow_in_place, has_shared_checkpoints, module_mounts, order_of, workers_of};
+pub(crate) use pod::{amounts_of, can_grow_in_place, has_shared_checkpoints, module_mounts, order_of, workers_of};
+pub use pod_kinds::CheckSize;
+pub(crate) use pod_kinds::{CHECK_SIZES, SNAPSHOT_CONTAINER};
 pub use restricted::beyond_restricted;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, StreamingJobS
 
 use crate::controller::decide::{SINGLE_COPY, UNDER_REPLICATED, find, keeps_copies};
 use crate::controller::render::job_labels::JobLabels;
+use crate::controller::render::pod_kinds::PodKind;
 use crate::model::names::{self, RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
 /// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
@@ -247,7 +250,7 @@ impl TemplateInput<'_> {
             "revisionHistoryLimit": 3,
             "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
             "selector": {"matchLabels": names::selector(self.job)},
-            "template": pod::template(self, scale.epoch, scale.renderer_version, start),
+            "template": self.pod_template(PodKind::Worker { epoch: scale.epoch, version: scale.renderer_version, start }),
         });
 
         if let Some(storage) = &self.spec.storage {
@@ -277,12 +280,7 @@ impl TemplateInput<'_> {
     /// A standalone worker pod, for a dry run that reveals what the namespace forbids.
     #[must_use]
     pub fn pod(&self) -> Value {
-        let mut pod = pod::template(self, 0, RENDERER_VERSION, Start::default());
-        pod["apiVersion"] = json!("v1");
-        pod["kind"] = json!("Pod");
-        pod["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
-        pod["metadata"]["namespace"] = json!(self.namespace);
-
+        let mut pod = self.standalone(PodKind::newest_worker());
         if self.spec.storage.is_some()
             && let Some(volumes) = pod["spec"]["volumes"].as_array_mut()
         {
@@ -295,7 +293,16 @@ impl TemplateInput<'_> {
     /// A standalone check pod, for a dry run.
     #[must_use]
     pub fn check_pod(&self, size: CheckSize) -> Value {
-        let mut pod = pod::check_template(self, size);
+        self.standalone(PodKind::Check(size))
+    }
+
+    /// A standalone pod that works on snapshots, for a dry run and as a template.
+    pub(crate) fn snapshot_pod(&self, size: CheckSize) -> Value {
+        self.standalone(PodKind::Snapshot(size))
+    }
+
+    fn standalone(&self, kind: PodKind<'_>) -> Value {
+        let mut pod = self.pod_template(kind);
         pod["apiVersion"] = json!("v1");
         pod["kind"] = json!("Pod");
         pod["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
@@ -325,7 +332,7 @@ impl TemplateInput<'_> {
 
     /// The check Job that also says what the change does to the state of `previous_revision`.
     pub(crate) fn check_job_after(&self, size: CheckSize, previous_revision: Option<&str>, plan_version: Option<u32>) -> Value {
-        let mut template = pod::check_template(self, size);
+        let mut template = self.pod_template(PodKind::Check(size));
         if let Some(revision) = previous_revision {
             pod::add_previous(&mut template, revision, plan_version);
         }
@@ -339,7 +346,7 @@ impl TemplateInput<'_> {
         }});
 
         let mut job = self.object("batch/v1", "Job", &names::check_job(self.revision, self.image), body);
-        job["metadata"]["labels"] = pod::check_labels(self.job);
+        job["metadata"]["labels"] = pod_kinds::check_labels(self.job);
         self.finish(job)
     }
 

@@ -28,7 +28,6 @@ const START_SECONDS: [u32; 2] = [300, 1800];
 const USER: u32 = 65532;
 
 pub(super) const SAFE_TO_EVICT_ANNOTATION: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
-const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 /// The argument of `tiderace serve` with the number of workers.
 const WORKERS_FLAG: &str = "--workers";
@@ -377,124 +376,6 @@ pub(super) fn worker_of(template: &Value) -> Option<&Value> {
     template.pointer("/spec/containers")?.as_array()?.iter().find(|container| container["name"] == WORKER_CONTAINER)
 }
 
-/// The resource requests of a check pod, never more than its worker's. Which sizes a namespace admits depends on its LimitRanges.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckSize {
-    /// Small requests with higher limits, so that it fits next to running pods.
-    Small,
-    /// Requests equal to its limits.
-    Even,
-    /// As much as the worker.
-    Worker,
-}
-
-/// All sizes, the best first.
-pub(crate) const CHECK_SIZES: [CheckSize; 3] = [CheckSize::Small, CheckSize::Even, CheckSize::Worker];
-
-impl CheckSize {
-    fn resources(self, worker: &Value) -> Value {
-        let memory = |bytes: u64, text: &str| {
-            let has = worker["limits"]["memory"].as_str().and_then(tiderace_crds::quantity::bytes);
-            if has.is_some_and(|has| has < bytes) { worker["limits"]["memory"].clone() } else { json!(text) }
-        };
-        let requested = &worker["requests"]["cpu"];
-        let is_less = requested.as_str().and_then(tiderace_crds::quantity::thousandths).is_some_and(|has| has < 100);
-        let cpu = if is_less { requested.clone() } else { json!("100m") };
-
-        // Set a CPU limit: a namespace with a CPU quota rejects pods without one.
-        let most = json!({"cpu": "1", "memory": memory(512 << 20, "512Mi")});
-        match self {
-            Self::Small => json!({"requests": {"cpu": cpu, "memory": memory(128 << 20, "128Mi")}, "limits": most}),
-            Self::Even => json!({"requests": most, "limits": most}),
-            Self::Worker => worker.clone(),
-        }
-    }
-}
-
-/// Removes the rules that keep workers apart, and the labels by which those of the running workers would keep this pod away.
-fn allow_beside_workers(template: &mut Value) {
-    let affinity = template.pointer_mut("/spec/affinity").and_then(Value::as_object_mut);
-    let Some(rules) = affinity.and_then(|affinity| affinity.remove("podAntiAffinity")) else { return };
-    let Some(labels) = template["metadata"]["labels"].as_object_mut() else { return };
-    for rule in rules["requiredDuringSchedulingIgnoredDuringExecution"].as_array().into_iter().flatten() {
-        let selector = &rule["labelSelector"];
-        let tests = |key: &str| selector["matchExpressions"].as_array().into_iter().flatten().any(|test| test["key"] == key);
-        labels.retain(|key, value| selector["matchLabels"].get(key) != Some(value) && !tests(key));
-    }
-}
-
-/// The pod that checks a revision's plan: a stripped-down worker pod, so that a namespace that admits one admits the other.
-#[must_use]
-pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value {
-    let mut template = template(plan, 0, super::RENDERER_VERSION, Start::default());
-    let worker = worker_of(&template).cloned().unwrap_or_default();
-    let mut container = json!({
-        "name": "check",
-        "image": plan.image,
-        "args": ["check", "--format", "json", "--termination-log", "/dev/termination-log", JOB_DIRECTORY],
-        "resources": size.resources(&worker["resources"]),
-        "volumeMounts": [
-            {"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true},
-            {"name": "tmp", "mountPath": "/tmp"},
-        ],
-        "terminationMessagePath": "/dev/termination-log",
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-    });
-
-    for field in ["securityContext", "imagePullPolicy"] {
-        if !worker[field].is_null() {
-            container[field] = worker[field].clone();
-        }
-    }
-
-    if let Some(pod) = template["spec"].as_object_mut() {
-        for field in ["initContainers", "topologySpreadConstraints", "readinessGates", "resourceClaims", "resources", "hostname"]
-        {
-            pod.remove(field);
-        }
-        pod.insert("restartPolicy".to_owned(), json!("Never"));
-        pod.insert("terminationGracePeriodSeconds".to_owned(), json!(1));
-
-        // By default a pod stays on a lost node for five minutes.
-        let evicted =
-            LOST_NODE_TAINTS.map(|key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}));
-        let own = pod.get("tolerations").and_then(Value::as_array).into_iter().flatten().cloned();
-        pod.insert("tolerations".to_owned(), evicted.into_iter().chain(own).collect());
-        pod.insert("containers".to_owned(), json!([container]));
-
-        let volumes = json!([
-            {"name": "job", "configMap": {"name": plan.revision, "items": job_files(plan.spec)}},
-            {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
-        ]);
-        pod.insert("volumes".to_owned(), volumes);
-    }
-
-    for (volume, mount) in module_mounts(plan) {
-        if template["spec"]["volumes"].as_array().is_some_and(|all| all.iter().all(|known| known["name"] != volume["name"])) {
-            push(&mut template["spec"]["volumes"], volume.clone());
-        }
-        push(&mut template["spec"]["containers"][0]["volumeMounts"], mount.clone());
-    }
-
-    if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
-        labels.extend(check_labels(plan.job).as_object().cloned().unwrap_or_default());
-        labels.remove(EPOCH_LABEL);
-        labels.remove(JOB_LABEL);
-        labels.insert(names::CHECK_LABEL.to_owned(), json!(plan.job));
-        // A mesh's sidecar would outlive the check, which opens no connection.
-        labels.insert("sidecar.istio.io/inject".to_owned(), json!("false"));
-    }
-
-    if let Some(annotations) = template["metadata"]["annotations"].as_object_mut() {
-        annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), json!("check"));
-        annotations.insert("linkerd.io/inject".to_owned(), json!("disabled"));
-        annotations.remove(SAFE_TO_EVICT_ANNOTATION);
-    }
-    plan.labels.put(&mut template["metadata"], true);
-    allow_beside_workers(&mut template);
-    template
-}
-
 /// The volumes of the user's template that may hold the job's WASM modules, with their mounts. Planning reads the modules. Only
 /// kinds that a second pod can always mount are included.
 pub(crate) fn module_mounts<'a>(plan: &TemplateInput<'a>) -> Vec<(&'a Value, &'a Value)> {
@@ -513,15 +394,6 @@ pub(crate) fn module_mounts<'a>(plan: &TemplateInput<'a>) -> Vec<(&'a Value, &'a
         .flatten()
         .filter_map(with_volume)
         .collect()
-}
-
-/// Labels of a check's Job; they don't match the workers' selector.
-#[must_use]
-pub(super) fn check_labels(job: &str) -> Value {
-    let mut labels = json!(names::labels(job));
-    labels["app.kubernetes.io/name"] = json!(names::CHECK_NAME);
-    labels["app.kubernetes.io/component"] = json!("check");
-    labels
 }
 
 /// Why a user's template can't be merged, if it would override something that a worker needs.

@@ -5,12 +5,12 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use serde_json::Value;
 
-use super::render::{self, CONTAINER, POD_OF_LABEL};
+use super::render::{self, POD_OF_LABEL};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::observe::pod_facts;
-use crate::controller::render::{CHECK_SIZES, CheckSize};
+use crate::controller::render::{CHECK_SIZES, CheckSize, SNAPSHOT_CONTAINER};
 use crate::model::names::{self, FIELD_MANAGER};
 use crate::workers::certificates::{self, Contents, HelperRole};
 
@@ -56,7 +56,7 @@ pub(crate) async fn delete(context: &Context, namespace: &str, name: &str) -> Re
     gone(deleted.map(drop)).or_else(at(format!("deleting the Job {name}")))
 }
 
-/// The job's check pod in the smallest size that the namespace admits. Helper pods derive from it.
+/// The job's pod for snapshots, in the smallest size that the namespace admits.
 pub(crate) async fn base_pod(context: &Context, job: &Job, image: &str) -> Result<Value, ExecuteError> {
     let input = context.render_input(job, &job.spec, "", &job.name, image);
     // The operator's ServiceAccount is deleted with the job, and a pod cannot be created without its account.
@@ -64,7 +64,7 @@ pub(crate) async fn base_pod(context: &Context, job: &Job, image: &str) -> Resul
     let lacks_account = job.spec.service_account_name().is_none()
         && accounts.get_metadata_opt(&job.name).await.or_else(at("reading the job's ServiceAccount"))?.is_none();
     let pod = |size| {
-        let mut pod = input.check_pod(size);
+        let mut pod = input.snapshot_pod(size);
         if let (true, Some(spec)) = (lacks_account, pod["spec"].as_object_mut()) {
             spec.remove("serviceAccountName");
         }
@@ -122,7 +122,7 @@ pub(crate) async fn state(context: &Context, helper: &DynamicObject) -> Result<H
     let mut pods = listed.or_else(at(format!("listing the pods of the Job {name}")))?.items;
     pods.sort_by_key(|pod| std::cmp::Reverse(pod.creation_timestamp().map(|at| at.0)));
 
-    let ends: Vec<(i32, String)> = pods.iter().filter_map(|pod| pod_facts::end_of(pod, CONTAINER)).collect();
+    let ends: Vec<(i32, String)> = pods.iter().filter_map(|pod| pod_facts::end_of(pod, SNAPSHOT_CONTAINER)).collect();
     let success = ends.iter().find(|(code, _)| *code == 0);
     if success.is_some() || condition(helper, "Complete").is_some() {
         return Ok(Helper::Succeeded(success.map(|(_, message)| message.clone()).unwrap_or_default()));

@@ -10,10 +10,8 @@ use tiderace_crds::admin::{ADMIN_PORT, TLS_DIRECTORY};
 use tiderace_crds::v1alpha1::{DeletionPolicy, StreamingJobSpec, StreamingSnapshot};
 
 use super::object::{KIND, id_of, pin_name_of};
-use crate::model::names::{self, API_VERSION, CHECK_LABEL, FIELD_MANAGER, MANAGED_BY_LABEL, WORKER_CONTAINER};
+use crate::model::names::{self, API_VERSION, FIELD_MANAGER, MANAGED_BY_LABEL, WORKER_CONTAINER};
 
-/// The only container of these pods.
-pub(crate) const CONTAINER: &str = "snapshot";
 /// Label with the job's name. The job's NetworkPolicy admits pods that have it.
 const COPY_LABEL: &str = "tiderace.dev/snapshot-of";
 /// Label with the name of the job that restores a snapshot, on the Job that serves it.
@@ -85,26 +83,11 @@ pub(crate) fn claim(snapshot: &StreamingSnapshot, job: &StreamingJobSpec) -> Val
     claim
 }
 
-/// Turns the pod that checks a job's plan into one that runs `arguments`. So a namespace that admits one admits the other.
-fn template(check: &Value, arguments: &[&str]) -> Value {
-    let mut template = json!({"metadata": {}, "spec": check["spec"]});
-    for field in ["labels", "annotations"] {
-        template["metadata"][field] = check["metadata"][field].clone();
-    }
-
-    if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
-        labels.remove(CHECK_LABEL);
-        labels.insert("app.kubernetes.io/name".to_owned(), json!("streamingjob-snapshot"));
-        labels.insert("app.kubernetes.io/component".to_owned(), json!("snapshot"));
-    }
-    template["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] = json!(CONTAINER);
-    template["spec"]["volumes"] = json!([{"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}}]);
-
-    let container = &mut template["spec"]["containers"][0];
-    container["name"] = json!(CONTAINER);
-    container["args"] = json!(arguments);
-    container["env"] = json!([]);
-    container["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/tmp"}]);
+/// The template of `pod`, with `arguments`.
+fn template(pod: &Value, arguments: &[&str]) -> Value {
+    let metadata = json!({"labels": pod["metadata"]["labels"], "annotations": pod["metadata"]["annotations"]});
+    let mut template = json!({"metadata": metadata, "spec": pod["spec"]});
+    template["spec"]["containers"][0]["args"] = json!(arguments);
     template
 }
 
@@ -125,22 +108,22 @@ fn mount_data(template: &mut Value, name: &str, claim: &str, is_read_only: bool)
 }
 
 /// The Job that pulls the pin from worker 0 into the snapshot's volume.
-pub(crate) fn copy_job(snapshot: &StreamingSnapshot, check: &Value) -> Value {
+pub(crate) fn copy_job(snapshot: &StreamingSnapshot, pod: &Value) -> Value {
     let id = id_of(snapshot);
     let name = copy_name(snapshot);
     let job = &snapshot.spec.job_ref.name;
     let namespace = snapshot.namespace().unwrap_or_default();
     let from = format!("https://{}.{}.{namespace}.svc:{ADMIN_PORT}", names::first_pod(job), names::headless_service(job));
     let mut template =
-        template(check, &["snapshot-copy", "--from", &from, "--name", &pin_name_of(snapshot), "--to", DATA_DIRECTORY]);
+        template(pod, &["snapshot-copy", "--from", &from, "--name", &pin_name_of(snapshot), "--to", DATA_DIRECTORY]);
     template["metadata"]["labels"][COPY_LABEL] = json!(job);
     mount_data(&mut template, &name, &id, false);
     object("batch/v1", "Job", &name, owned_by(snapshot), json!({"spec": {"backoffLimit": COPY_RETRIES, "template": template}}))
 }
 
 /// The Job that deletes a snapshot from S3. It gets what the job's `template` gives the worker, as credentials are among that.
-pub(crate) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Value, job: &StreamingJobSpec) -> Value {
-    let mut template = template(check, &["snapshot-delete", uri]);
+pub(crate) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, pod: &Value, job: &StreamingJobSpec) -> Value {
+    let mut template = template(pod, &["snapshot-delete", uri]);
     let user = job.pod_template().unwrap_or_default();
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
     let worker = items(&user["spec"]["containers"]).into_iter().find(|c| c["name"] == WORKER_CONTAINER).unwrap_or_default();
@@ -160,8 +143,8 @@ pub(crate) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Valu
 }
 
 /// The Job that serves a snapshot's volume to the workers of `job`, until it is deleted.
-pub(crate) fn server_job(name: &str, job: &str, job_uid: &str, claim: &str, check: &Value) -> Value {
-    let mut template = template(check, &["snapshot-serve", DATA_DIRECTORY]);
+pub(crate) fn server_job(name: &str, job: &str, job_uid: &str, claim: &str, pod: &Value) -> Value {
+    let mut template = template(pod, &["snapshot-serve", DATA_DIRECTORY]);
     mount_data(&mut template, name, claim, true);
     template["spec"]["restartPolicy"] = json!("OnFailure");
     template["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": ADMIN_PORT}, "periodSeconds": 1});
