@@ -58,17 +58,7 @@ impl Manifest {
             return Err(Problem { message, hint: None, place: None }.into());
         }
 
-        let file = ManifestFile::parse(yaml)?;
-        if let Some(second) = file.jobs.get(1) {
-            return Err(Problem {
-                message: format!("expected one {KIND}, found {}", file.jobs.len()),
-                hint: Some("only `check` and `diff` take several".to_owned()),
-                place: Some(Problems::new(yaml).position(second.span.start)),
-            }
-            .into());
-        }
-
-        file.job(0)
+        ManifestFile::parse(yaml)?.only_job()
     }
 
     /// Validates one of the jobs of `file`.

@@ -15,7 +15,9 @@ pub const MANIFEST_FILE_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub struct ManifestFile<'a> {
     pub(crate) yaml: &'a str,
-    pub(crate) jobs: Vec<Node>,
+    jobs: Vec<Node>,
+    /// What it has instead, if it has no job.
+    no_job: Option<Problem>,
     /// By name.
     config_maps: HashMap<String, Vec<Node>>,
 }
@@ -39,7 +41,7 @@ impl fmt::Display for JobName {
 }
 
 impl<'a> ManifestFile<'a> {
-    /// Parses one or more YAML documents, at least one of which is a job.
+    /// Parses one or more YAML documents.
     pub fn parse(yaml: &'a str) -> Result<Self, ManifestError> {
         if yaml.len() > MANIFEST_FILE_BYTES_MAX {
             let message = format!("the file is larger than the limit of {MANIFEST_FILE_BYTES_MAX} bytes");
@@ -52,16 +54,24 @@ impl<'a> ManifestFile<'a> {
         })?;
 
         let (jobs, others): (Vec<&Node>, Vec<&Node>) = documents.iter().flat_map(objects).partition(|object| is_job(object));
-        if jobs.is_empty() {
-            return Err(no_job(&documents, &others).into());
-        }
+        let no_job = jobs.is_empty().then(|| no_job(&documents, &others));
 
         let mut config_maps = HashMap::<String, Vec<Node>>::new();
         for map in others.into_iter().filter(|object| object.get("kind").and_then(Node::text) == Some("ConfigMap")) {
             config_maps.entry(metadata(map, "name").unwrap_or_default().to_owned()).or_default().push(map.clone());
         }
 
-        Ok(Self { yaml, jobs: jobs.into_iter().cloned().collect(), config_maps })
+        Ok(Self { yaml, jobs: jobs.into_iter().cloned().collect(), no_job, config_maps })
+    }
+
+    /// Validates its job, and fails if it has none or several.
+    pub fn only_job(&self) -> Result<Manifest, ManifestError> {
+        let several = self.jobs.get(1).map(|second| Problem {
+            message: format!("expected one {KIND}, found {}", self.jobs.len()),
+            hint: Some("several can be checked, and compared with another file of manifests".to_owned()),
+            place: Some(Problems::new(self.yaml).position(second.span.start)),
+        });
+        several.or_else(|| self.no_job.clone()).map_or_else(|| self.job(0), |problem| Err(problem.into()))
     }
 
     /// The names of its jobs, in their order.

@@ -330,7 +330,7 @@ pub fn read_text(path: &Path) -> Result<(SourceText, bool), Unusable> {
     let is_manifest = match path.extension().and_then(|e| e.to_str()) {
         Some(e) if e.eq_ignore_ascii_case("yaml") || e.eq_ignore_ascii_case("yml") => true,
         Some(e) if e.eq_ignore_ascii_case("sql") => false,
-        _ => looks_like_manifest(&text),
+        _ => looks_like_manifest(&text) || text.trim_start().starts_with('{'),
     };
     Ok((SourceText { name, text }, is_manifest))
 }

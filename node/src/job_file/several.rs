@@ -39,9 +39,10 @@ impl<'a> JobText<'a> {
         }
     }
 
-    /// Its jobs; `None` for a folder and for bare SQL.
+    /// Its jobs, which an empty text has none of; `None` for a folder and for bare SQL.
     pub fn jobs(&self) -> Result<Option<Jobs<'_>>, Unusable> {
-        let Some((source, true)) = &self.text else { return Ok(None) };
+        let manifests = self.text.as_ref().filter(|(source, is_manifest)| *is_manifest || source.text.trim().is_empty());
+        let Some((source, _)) = manifests else { return Ok(None) };
         let file = ManifestFile::parse(&source.text).map_err(|error| invalid_manifest(source, error))?;
         Ok(Some(Jobs { source, folder: self.path.parent(), names: file.names(), file }))
     }

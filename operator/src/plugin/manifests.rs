@@ -10,6 +10,7 @@ use tiderace_crds::v1alpha1::{Manifest, StreamingJob};
 use tiderace_crds::{MANIFEST_FILE_BYTES_MAX, ManifestError, ManifestFile};
 
 use super::{Outcome, Session};
+use crate::controller::validation;
 
 /// The keys of ConfigMaps that a job's file has, by name and key. They replace those in the cluster when it is applied.
 pub(super) type Texts = BTreeMap<(String, String), String>;
@@ -43,9 +44,15 @@ pub(super) async fn for_each_job(
         Err(invalid) => return write_errors(&path.display().to_string(), &invalid, out),
     };
 
+    let command = async |session: &Session, wanted: Wanted, out: &mut dyn Write| {
+        let Some(why) = validation::invalid(&wanted.job.spec) else { return command(session, wanted, out).await };
+        writeln!(out, "error: {why}\n{}: the operator would refuse this manifest", wanted.job.name_any())?;
+        Ok(Outcome::Unhealthy)
+    };
+
     let names = file.names();
-    if names.len() == 1 {
-        return match file.job(0) {
+    if names.len() <= 1 {
+        return match file.only_job() {
             Ok(manifest) => command(session, Wanted::of(manifest), out).await,
             Err(invalid) => write_errors(&path.display().to_string(), &invalid, out),
         };
@@ -55,6 +62,7 @@ pub(super) async fn for_each_job(
     let mut dropping = Vec::new();
     let mut unchecked = Vec::new();
     for (index, name) in names.iter().map(ToString::to_string).enumerate() {
+        writeln!(out, "== {name}")?;
         let outcome = match file.job(index) {
             Ok(manifest) => {
                 let namespace = manifest.job.namespace().unwrap_or_else(|| session.namespace.clone());

@@ -11,7 +11,7 @@ use super::format::table;
 use super::status::jobs;
 use super::{Outcome, Session};
 use crate::controller::rollout::halting_change;
-use crate::model::conditions::is_true;
+use crate::model::conditions::find;
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &RolloutArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
@@ -50,10 +50,13 @@ fn report(jobs: &[StreamingJob]) -> (String, Outcome) {
 
 fn message(job: &StreamingJob, rollout: &Rollout, failed: &[(&StreamingJob, &Rollout)]) -> String {
     let halting = failed.iter().find(|(_, failed)| halting_change(&rollout.changes, &failed.changes).is_some());
-    let is_ready = job.status.as_ref().is_some_and(|status| is_true(&status.conditions, "Ready"));
+    let ready = job.status.as_ref().and_then(|status| find(&status.conditions, "Ready"));
+    let is_ready = ready.is_some_and(|ready| ready.status == "True");
     match (rollout.stage, halting) {
         (RolloutStage::Waiting, Some((other, _))) => format!("halted by {}", name_of(other)),
         (RolloutStage::Waiting, None) if !is_ready => "the job must be ready first".to_owned(),
+        (RolloutStage::Running, _) if is_ready => "waiting until the change has proven that it runs".to_owned(),
+        (RolloutStage::Running, _) => ready.map(|ready| ready.message.replace('\n', " ")).unwrap_or_default(),
         (RolloutStage::Outdated, _) => "rollouts are off; it comes with the job's next edit".to_owned(),
         _ => rollout.message.clone().unwrap_or_default().replace('\n', " "),
     }

@@ -145,13 +145,13 @@ async fn diff_of_several_jobs_reads_their_config_maps_from_the_file_and_gives_th
     let mut edited = spec("SELECT 3");
     edited["sql"]["include"] = json!([{"name": "team", "key": "a.sql"}]);
     let map = json!({"kind": "ConfigMap", "metadata": {"name": "team"}, "data": {"a.sql": "SET a = b"}});
-    let mut invalid = manifest(&json!({"sql": {"inlined": "SELECT 1"}}));
-    invalid["metadata"]["name"] = json!("misspelled");
+    let mut invalid = manifest(&json!({"sql": {"inline": "SELECT 1"}, "resources": {"cpuRequest": 2}}));
+    invalid["metadata"]["name"] = json!("greedy");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("{invalid}\n---\n{map}\n---\n{}", manifest(&edited))).unwrap();
     let (outcome, text) = command(&session, &["diff", "-f", file.path().to_str().unwrap()]).await;
-    assert!(text.ends_with("0 of 2 jobs passed\ninvalid: misspelled\nwould drop state: orders\n"), "{text}");
+    assert!(text.ends_with("0 of 2 jobs passed\ninvalid: greedy\nwould drop state: orders\n"), "{text}");
     assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     assert!(bodies(&calls, "POST")[1]["data"]["job.yaml"].as_str().unwrap().contains("SET a = b"));
 }

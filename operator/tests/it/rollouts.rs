@@ -211,7 +211,6 @@ async fn a_rollout_reaches_all_jobs_two_at_a_time_whenever_the_operator_is_repla
     assert_eq!(fleet.pods(), pods, "there is nothing to roll out");
 
     chart.image = "tiderace:2";
-    chart.defaults = json!({"resources": {"cpu": 2}});
     for waiting in [3, 2, 1] {
         fleet.install(&chart);
         fleet.until("more jobs have had a turn", |jobs| count(jobs, "Running") > 0 && count(jobs, "Waiting") <= waiting).await;
@@ -272,6 +271,19 @@ async fn an_image_that_cannot_be_pulled_stops_no_worker_and_a_restart_tries_it_a
     fleet.install(&Chart::with_rollouts(1));
     fleet.wait().await;
     assert_eq!((fleet.pods(), fleet.of_each("/status/rollout")), (pods, vec![Value::Null; 2]));
+}
+
+#[tokio::test]
+async fn new_defaults_reach_one_job_of_a_namespace_at_a_time_as_they_may_need_its_quota() {
+    let mut chart = Chart::with_rollouts(2);
+    let mut fleet = Fleet::start(&chart, &NAMES[..2], json!({"upgrade": {"mode": "Stateless"}})).await;
+    let revisions = fleet.revisions();
+
+    chart.defaults = json!({"resources": {"cpu": 2}});
+    fleet.install(&chart);
+    fleet.until("one waits for the other", |jobs| count(jobs, "Running") == 1 && count(jobs, "Waiting") == 1).await;
+    fleet.until_complete(&revisions).await;
+    assert!(fleet.worker("b")["resources"]["limits"]["cpu"] == "2" && fleet.has_kept_state());
 }
 
 #[tokio::test]

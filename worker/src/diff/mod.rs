@@ -80,7 +80,7 @@ fn compare(console: &Console, arguments: &DiffArgs) -> Result<Exit, Exit> {
     if let Some(old) = &old
         && let Some(new) = new.jobs().map_err(refuse)?
         && let Some(old) = old.jobs().map_err(refuse)?
-        && old.names.len().max(new.names.len()) > 1
+        && !matches!((old.names.len(), new.names.len()), (0, 0) | (1, 1))
     {
         return Ok(several::run(console, arguments, &old, &new));
     }

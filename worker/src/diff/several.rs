@@ -1,4 +1,4 @@
-//! `tiderace diff` of two files of which one has several jobs. Jobs are paired by namespace and name.
+//! `tiderace diff` of two files that don't have one job each. Jobs are paired by namespace and name.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ impl Change {
 
 pub(super) fn run(console: &Console, arguments: &DiffArgs, old: &Jobs<'_>, new: &Jobs<'_>) -> Exit {
     if arguments.consent.previous.is_some() || arguments.workers.is_some() {
-        let message = "--previous and --workers apply to one job, but the files have several";
+        let message = "--previous and --workers apply to one job, but these files are compared job by job";
         return console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove the flag"));
     }
 
@@ -66,7 +66,7 @@ pub(super) fn run(console: &Console, arguments: &DiffArgs, old: &Jobs<'_>, new: 
     let mut report = Report::default();
     for (index, name) in new.names.iter().enumerate() {
         let before = unpaired.remove(name).and_then(|index| old.job(index).ok());
-        let file = new.job(index).map_err(|unusable| console.refuse_file(&unusable));
+        let file = check::for_cluster(new, index).map_err(|unusable| console.refuse_file(&unusable));
         let change = file.and_then(|file| compare(console, arguments, before, file)).unwrap_or(Change::Invalid);
 
         if let (Change::Edited(comparison), CheckFormat::Text) = (&change, arguments.format) {

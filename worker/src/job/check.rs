@@ -65,7 +65,7 @@ fn several_as_text(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> E
     let mut invalid = Vec::new();
     for (index, name) in jobs.names.iter().enumerate() {
         let name = printable(&name.to_string());
-        let file = jobs.job(index).map_err(|unusable| console.refuse_file(&unusable));
+        let file = for_cluster(jobs, index).map_err(|unusable| console.refuse_file(&unusable));
         match file.and_then(|file| summary(console, arguments, &file, given::cores_in_cluster(arguments, &file))) {
             Ok(summary) => console.info(&format!("{name}: {summary}")),
             Err(_) => {
@@ -86,7 +86,8 @@ fn several_as_text(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> E
 fn several_as_json(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> Exit {
     let mut replies = Vec::new();
     for (index, name) in jobs.names.iter().enumerate() {
-        let reply = jobs.job(index).map_or_else(|unusable| unusable_reply(&unusable), |file| reply(arguments, &file, Ok(None)));
+        let reply =
+            for_cluster(jobs, index).map_or_else(|unusable| unusable_reply(&unusable), |file| reply(arguments, &file, Ok(None)));
         let mut reply = json!(reply);
         reply["namespace"] = json!(name.namespace);
         reply["name"] = json!(name.name);
@@ -95,6 +96,15 @@ fn several_as_json(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> E
 
     let is_valid = replies.iter().all(|reply| reply["valid"] == true);
     print_json(console, &json!({"valid": is_valid, "jobs": replies}).to_string(), is_valid)
+}
+
+/// One of several jobs. They are meant for a cluster, so what the operator would refuse is an error.
+pub(crate) fn for_cluster(jobs: &Jobs<'_>, index: usize) -> Result<JobFile, Unusable> {
+    let file = jobs.job(index)?;
+    match plan_check::refused_by_operator(&file) {
+        Some(refusal) => Err(Unusable { diagnostics: refusal.into(), source: file.source }),
+        None => Ok(file),
+    }
 }
 
 fn print_json(console: &Console, json: &str, is_valid: bool) -> Exit {

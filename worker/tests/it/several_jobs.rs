@@ -67,4 +67,21 @@ fn diff_pairs_jobs_by_name_and_fails_for_a_shared_table_that_drops_state() {
     let output = tiderace(&["diff", &old, &new("k STRING")]);
     assert!(output.exit == 1 && output.rows.ends_with("4 jobs: 3 changed, 1 refused.\n"), "{}{}", output.rows, output.notes);
     assert_eq!(tiderace(&["diff", &old, &old]).exit, 0);
+
+    let none = write(&folder, "none.yaml", &[]);
+    assert!(tiderace(&["diff", &none, &old]).rows.ends_with("3 jobs: 3 changed, 0 refused.\n"));
+    assert!(tiderace(&["diff", &old, &none]).rows.contains("would be deleted"));
+}
+
+#[test]
+fn one_of_several_jobs_that_the_operator_would_refuse_fails_both_commands() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut objects = [tables("shop", "k INT"), job("shop", "a", COUNT), job("shop", "b", COUNT)];
+    let old = write(&folder, "old.yaml", &objects);
+    objects[2]["spec"]["resources"]["cpuRequest"] = json!(65);
+    let new = write(&folder, "new.yaml", &objects);
+
+    for output in [tiderace(&["check", &new]), tiderace(&["diff", &old, &new])] {
+        assert!(output.exit == 1 && output.notes.contains("cpuRequest is 65"), "{}", output.notes);
+    }
 }

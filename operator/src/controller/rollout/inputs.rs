@@ -10,6 +10,8 @@ use crate::controller::decide::worker_count;
 use crate::controller::revisions::is_at_size;
 use crate::model::{Job, names};
 
+/// How the name of a change of the defaults begins.
+pub(super) const DEFAULTS_CHANGE: &str = "defaults";
 /// Digits of the hashes that tell versions of an input apart.
 const HASH_DIGITS: usize = 8;
 
@@ -76,7 +78,7 @@ impl Inputs {
         });
         let revision = names::revision(&manifest.name, &fill(manifest, &old_defaults).spec, "");
         if !is_at_size(&fill(manifest, &new_defaults), "", &revision, manifest.spec.replicas) {
-            changes.push(format!("defaults {}", short(&json!(new_defaults).to_string())));
+            changes.push(format!("{DEFAULTS_CHANGE} {}", short(&json!(new_defaults).to_string())));
         }
 
         let (old_parts, _) = include::split(&self.statements);

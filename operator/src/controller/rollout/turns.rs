@@ -10,6 +10,7 @@ use kube::api::ListParams;
 use tiderace_crds::v1alpha1::{Rollout, RolloutStage, StreamingJobStatus};
 use tokio::sync::OnceCell;
 
+use super::inputs::DEFAULTS_CHANGE;
 use super::stage::is_ready;
 use crate::controller::cache::JobKey;
 use crate::controller::context::{Context, resource};
@@ -45,6 +46,13 @@ pub(crate) fn halting_change<'a>(changes: &'a [String], failed: &[String]) -> Op
 impl Jobs {
     fn is_halted(&self, changes: &[String]) -> bool {
         self.failed.values().any(|failed| halting_change(changes, failed).is_some())
+    }
+
+    fn has_turn_for(&self, key: &JobKey, changes: &[String], max_concurrent: usize) -> bool {
+        // Each job finds room for its own new pods, and two could count on the same rest of their quota.
+        let may_need_room = changes.iter().any(|change| change.starts_with(DEFAULTS_CHANGE));
+        let is_behind_neighbor = may_need_room && self.running.iter().any(|(namespace, _)| *namespace == key.0);
+        self.running.len() < max_concurrent && !is_behind_neighbor && !self.is_halted(changes)
     }
 
     fn remove(&mut self, key: &JobKey) {
@@ -85,7 +93,7 @@ impl Turns {
     /// Whether a waiting job would get a turn now.
     pub fn is_due(&self, key: &JobKey, max_concurrent: usize) -> bool {
         let jobs = self.lock();
-        jobs.running.len() < max_concurrent && jobs.waiting.get(key).is_some_and(|changes| !jobs.is_halted(changes))
+        jobs.waiting.get(key).is_some_and(|changes| jobs.has_turn_for(key, changes, max_concurrent))
     }
 
     /// Whether a job is among the next to get a turn.
@@ -104,7 +112,7 @@ impl Context {
         let key = (job.namespace.clone(), job.name.clone());
         let mut jobs = self.turns.lock();
         jobs.remove(&key);
-        let has_turn = jobs.running.len() < self.rollout_settings.max_concurrent && !jobs.is_halted(&rollout.changes);
+        let has_turn = jobs.has_turn_for(&key, &rollout.changes, self.rollout_settings.max_concurrent);
         if has_turn {
             jobs.running.insert(key);
         }
