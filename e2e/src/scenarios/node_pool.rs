@@ -31,14 +31,15 @@ pub async fn every_node_is_replaced_and_one_more_is_lost(ns: Namespace) -> Resul
 
 async fn replace_all(ns: &Namespace, nodes: &[String]) -> Result<()> {
     let cluster = ns.cluster();
+    let servers = prepare(ns).await?;
     let (_, spares) = nodes.split_at_checked(PODS.len()).context("the cluster has too few nodes")?;
     for node in spares {
         cluster.kubectl(&["cordon", node]).await?;
     }
 
-    let servers = prepare(ns).await?;
     let load = Load::start()?;
-    let job = start(ns, with(totals("", None), "/storage/copies", json!(2))).await?;
+    let on_any_node = with(totals("", None), "/template/spec/affinity", json!({}));
+    let job = start(ns, with(on_any_node, "/storage/copies", json!(2))).await?;
     until_apart(&job).await?;
 
     let mut successor = spares.first().context("the cluster has no spare node")?.clone();
