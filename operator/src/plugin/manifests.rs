@@ -45,7 +45,7 @@ pub(super) async fn for_each_job(
     };
 
     let command = async |session: &Session, wanted: Wanted, out: &mut dyn Write| {
-        let Some(why) = validation::invalid(&wanted.job.spec) else { return command(session, wanted, out).await };
+        let Some(why) = validation::invalid(&wanted.job.spec) else { return Box::pin(command(session, wanted, out)).await };
         writeln!(out, "error: {why}\n{}: the operator would refuse this manifest", wanted.job.name_any())?;
         Ok(Outcome::Unhealthy)
     };
