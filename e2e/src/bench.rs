@@ -26,7 +26,7 @@ use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT as WORKER_HEALTH_PORT};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::{Cluster, cache};
-use crate::job::{API_VERSION, endless, http_get, manifest};
+use crate::job::{API_VERSION, endless, http_get, manifest, with};
 use crate::namespace::resource;
 use crate::wait::{secs, until};
 
@@ -299,7 +299,9 @@ async fn apply_all(cluster: &Cluster, jobs: usize) -> Result<()> {
             let api = api.clone();
             async move {
                 let name = name_of(index);
-                api.patch(&name, &PatchParams::apply("bench"), &Patch::Apply(&manifest(&name, &endless(1)))).await?;
+                // A rollout would otherwise leave out a job without a volume.
+                let job = with(manifest(&name, &endless(1)), "/upgrade/mode", json!("Stateless"));
+                api.patch(&name, &PatchParams::apply("bench"), &Patch::Apply(&job)).await?;
                 Ok(())
             }
         })
