@@ -248,8 +248,9 @@ bench-expressions: setup ## Compare compiled expressions with the vector kernels
 	worker/benches/expressions "$(TIDERACE)"
 
 JOBS ?= 1000
-bench-operator: ## Measure the operator with 1000 jobs, a real API server and simulated pods (JOBS=100)
-	cargo build --release --locked --bin tiderace-operator --bin tiderace-e2e
+bench-operator: services ## Measure idle jobs, and the operator with 1000 jobs, a real API server and simulated pods (JOBS=100)
+	cargo build --release --locked --bin tiderace --bin tiderace-operator --bin tiderace-e2e
+	worker/benches/idle "$(TIDERACE)"
 	"$(CARGO_TARGET_DIR)/release/tiderace-e2e" bench --jobs $(JOBS)
 
 package: setup ## Build a Debian package and a tarball, and test them in an empty root
