@@ -9,8 +9,7 @@ use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcomma
 use tiderace_crds::v1alpha1::{Defaults, UpgradeMode};
 use tiderace_telemetry::Endpoint;
 
-use crate::controller::rollout::invalid_defaults;
-use crate::metrics::metric_label;
+use crate::model::names::metric_label;
 
 const EXAMPLES: &str = concat!(
     "\
@@ -189,8 +188,7 @@ pub(crate) struct JobDefaults {
 }
 
 fn defaults(text: &str) -> Result<Defaults, String> {
-    let defaults = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    invalid_defaults(&defaults).map_or(Ok(defaults), Err)
+    serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
 fn namespace_defaults(text: &str) -> Result<(String, Defaults), String> {

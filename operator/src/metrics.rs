@@ -12,6 +12,7 @@ use tiderace_crds::v1alpha1::{Lag, Phase, Rescale, RolloutStage, StreamingJobSta
 
 use crate::model::Job;
 use crate::model::conditions::{self, SNAPSHOT_FAILING, STATE_DROPPED};
+use crate::model::names::metric_label;
 
 /// Conditions that every job has a series of, 0 or 1.
 const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "PlanValid"];
@@ -19,31 +20,6 @@ const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "Pl
 const OPTIONAL_CONDITIONS: [&str; 3] = ["Warning", STATE_DROPPED, SNAPSHOT_FAILING];
 /// The directions of a rescale.
 const DIRECTIONS: [&str; 2] = ["up", "down"];
-
-/// Labels that the series of jobs, their scrapes or their alerts have already.
-const RESERVED_LABELS: [&str; 14] = [
-    "job_namespace",
-    "job_name",
-    "phase",
-    "type",
-    "kind",
-    "reason",
-    "direction",
-    "stage",
-    "job",
-    "instance",
-    "namespace",
-    "pod",
-    "node",
-    "severity",
-];
-
-/// The name that a label of a job has in metrics, as Prometheus converts those of pods; `None` if it can have none.
-pub(crate) fn metric_label(key: &str) -> Option<String> {
-    let name = key.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
-    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic()) && !RESERVED_LABELS.contains(&name.as_str());
-    is_valid.then_some(name)
-}
 
 /// A cheaply cloneable handle to all metrics.
 #[derive(Clone)]

@@ -18,6 +18,7 @@ use crate::cluster::count_requests;
 use crate::cluster::election::{Candidate, Leadership};
 use crate::cluster::server_time::ServerTime;
 use crate::controller::context::{Clock, Context, Options, resource};
+use crate::controller::rollout::invalid_defaults;
 use crate::controller::watches::jobs;
 use crate::metrics::Metrics;
 use crate::model::names::API_VERSION;
@@ -63,6 +64,11 @@ pub(crate) async fn run_with(args: RunArgs, defaults: JobDefaults) -> Result<boo
 }
 
 async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
+    let of_namespaces = defaults.namespace_defaults.iter().map(|(_, defaults)| defaults);
+    if let Some(why) = defaults.job_defaults.iter().chain(of_namespaces).find_map(invalid_defaults) {
+        anyhow::bail!("the defaults for jobs are invalid: {why}");
+    }
+
     // Another library may have installed the same provider already.
     let _already = tiderace_tls::provider().install_default();
     let stop = CancellationToken::new();

@@ -65,6 +65,24 @@ pub const WORKER_CONTAINER: &str = "worker";
 /// The volume with the working directory; also the prefix of claim names.
 pub const WORK_VOLUME: &str = "work";
 
+/// Labels that the series of jobs, their scrapes or their alerts have already.
+const RESERVED_LABELS: [&str; 14] = [
+    "job_namespace",
+    "job_name",
+    "phase",
+    "type",
+    "kind",
+    "reason",
+    "direction",
+    "stage",
+    "job",
+    "instance",
+    "namespace",
+    "pod",
+    "node",
+    "severity",
+];
+
 /// Labels that select a job's workers. They never change: a StatefulSet's selector can't.
 #[must_use]
 pub fn selector(job: &str) -> BTreeMap<String, String> {
@@ -94,6 +112,13 @@ pub fn claim_labels(job: &str) -> BTreeMap<String, String> {
     let mut labels = labels(job);
     labels.remove(INSTANCE_LABEL);
     labels
+}
+
+/// The name that a label of a job has in metrics, as Prometheus converts those of pods; `None` if it can have none.
+pub(crate) fn metric_label(key: &str) -> Option<String> {
+    let name = key.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic()) && !RESERVED_LABELS.contains(&name.as_str());
+    is_valid.then_some(name)
 }
 
 /// The headless Service that gives pods their names.
