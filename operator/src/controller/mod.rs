@@ -6,6 +6,7 @@ pub mod changes;
 pub mod context;
 pub mod decide;
 pub mod execute;
+mod invalid_amounts;
 pub mod job_status;
 pub mod observe;
 pub mod plan_check;

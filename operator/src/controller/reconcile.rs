@@ -334,9 +334,12 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         return Ok(Some(report_too_new(context, &object, &part).await));
     }
 
-    let (job, before) = match job_of(&object) {
-        Ok(read) => read,
-        Err(error) => return report_unreadable(context, &object, &error).await,
+    let (job, before, refusal) = match job_of(&object) {
+        Ok((job, status)) => (job, status, None),
+        Err(error) => match context.with_running_amounts(&object).await.map_err(Box::new)? {
+            Some((job, status, refusal)) => (job, status, Some(refusal)),
+            None => return report_unreadable(context, &object, &error).await,
+        },
     };
     if job.deleted_at.is_some() && !job.has_finalizer {
         context.forget_job(&key, &uid);
@@ -349,7 +352,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     context.turns.note(&job, &before);
     let resolved = context.resolve(&job, &before).await.map_err(Box::new)?;
     let job = resolved.job.clone();
-    let observing = context.observe_job(resolved, &before, fresh_start);
+    let observing = context.observe_job(resolved, refusal, &before, fresh_start);
     let mut observation = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
     let replicas = object.data["spec"]["replicas"].as_u64().and_then(|replicas| replicas.try_into().ok()).unwrap_or(1);
     observation.observed.autoscale = context.observe_autoscale(&job, &before, &observation, replicas).await;

@@ -34,9 +34,19 @@ impl Context {
         self.read_revision(job, revision).await
     }
 
-    /// The spec and statements in a revision's ConfigMap.
+    /// The spec and statements of a revision, with the job's size of volumes.
     pub(crate) async fn read_revision(&self, job: &Job, revision: &str) -> Result<(StreamingJobSpec, String), ExecuteError> {
-        let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
+        let (mut spec, statements) = self.read_stored(&job.namespace, revision).await?;
+        if let (Some(stored), Some(wanted)) = (&mut spec.storage, &job.spec.storage) {
+            stored.size = wanted.size.clone();
+        }
+
+        Ok((spec, statements))
+    }
+
+    /// The spec and statements in a revision's ConfigMap.
+    pub(crate) async fn read_stored(&self, namespace: &str, revision: &str) -> Result<(StreamingJobSpec, String), ExecuteError> {
+        let maps = Api::<ConfigMap>::namespaced(self.client.clone(), namespace);
         let map = maps.get_opt(revision).await.or_else(at(format!("reading the ConfigMap {revision}")))?;
         let data = map.and_then(|map| map.data).unwrap_or_default();
 
@@ -46,12 +56,7 @@ impl Context {
             ))
         };
 
-        let (mut spec, statements) = parse_revision(&data).map_err(lost)?;
-        if let (Some(stored), Some(wanted)) = (&mut spec.storage, &job.spec.storage) {
-            stored.size = wanted.size.clone();
-        }
-
-        Ok((spec, statements))
+        parse_revision(&data).map_err(lost)
     }
 
     /// Writes the revision's ConfigMap, unless it exists: it is immutable, and another version of the operator may have

@@ -170,7 +170,7 @@ impl Context {
     pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
         let status = status.clone().into();
         let resolved = self.resolve(&job.clone().into(), &status).await?;
-        self.observe_job(resolved, &status, None).await.map(Into::into)
+        self.observe_job(resolved, None, &status, None).await.map(Into::into)
     }
 
     /// Writes the status, keeping the parts that the released type lacks, and then acts.

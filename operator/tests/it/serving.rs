@@ -258,3 +258,33 @@ async fn clients_follow_a_failover_while_the_statements_are_missing() {
     world.passes(3).await;
     assert_ne!(secret(&world.server, "orders-worker-tls"), certificate);
 }
+
+#[tokio::test]
+async fn a_job_with_invalid_amounts_is_tended_and_keeps_its_pods() {
+    let mut world = serving_world().await;
+    let server = world.server.clone();
+    let serving = |memory: &str| json!({"replicas": 1, "resources": {"memory": memory}});
+    world.change(json!({"serving": serving("2Gi")}));
+    world.passes(4).await;
+    let pods = || {
+        let readers = server.get("statefulsets.apps", "orders-read").unwrap();
+        (server.get("pods", "orders-0").unwrap()["metadata"]["uid"].clone(), readers["spec"].clone())
+    };
+    let before = pods();
+
+    world.change(json!({"resources": {"memory": "0"}, "serving": serving("0.5")}));
+    let message = until_reason(&mut world, "Stalled", "InvalidSpec").await;
+    assert!(
+        message.starts_with("spec.resources.memory must be") && message.contains("; spec.serving.resources.memory"),
+        "{message}"
+    );
+
+    server.delete("services", "orders-sql");
+    world.context.mark_setting_changed((NAMESPACE.to_owned(), "orders".to_owned()));
+    world.until("the Service is back", |server| server.get("services", "orders-sql").is_some()).await;
+    assert_eq!(pods(), before);
+
+    world.change(json!({"resources": null, "serving": serving("2Gi")}));
+    world.until_ready("Running").await;
+    assert_eq!(pods(), before);
+}

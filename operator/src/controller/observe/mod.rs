@@ -176,10 +176,11 @@ struct ObservedSet {
 }
 
 impl Context {
-    /// Reads the job's state from the cluster.
+    /// Reads the job's state from the cluster. `refusal` is what is known to be wrong with its manifest.
     pub(crate) async fn observe_job(
         &self,
         resolved: Resolved,
+        refusal: Option<Reason>,
         status: &StreamingJobStatus,
         fresh_start_nonce: Option<String>,
     ) -> Result<Observation, kube::Error> {
@@ -193,7 +194,7 @@ impl Context {
 
         let (statements, statements_version, mut target) = match resolved.statements {
             Ok((text, version)) => {
-                let target = self.target(job, status, &text);
+                let target = refusal.map_or_else(|| self.target(job, status, &text), Target::Refused);
                 (Some(text), version, target)
             }
             Err(problem) => (None, None, Target::Missing(problem)),

@@ -188,6 +188,14 @@ mod tests {
     }
 
     #[test]
+    fn defaults_that_no_job_could_have_are_invalid() {
+        let why = |json| invalid_defaults(&from_value(json).unwrap());
+        assert_eq!(why(json!({"template": {"spec": {"priorityClassName": "low"}}})), None);
+        assert!(why(json!({"template": {"spec": {"hostname": "a"}}})).unwrap().contains("spec.hostname"));
+        assert!(why(json!({"template": []})).is_some() && why(json!({"image": "a"})).is_some());
+    }
+
+    #[test]
     fn new_defaults_never_push_out_those_of_the_oldest_revisions() {
         let numbered = |number: u32| from_value::<Defaults>(json!({"resources": {"cpu": number}})).unwrap();
         let recorded = (1..=9).fold(Vec::new(), |recorded, number| with_newest(&recorded, numbered(number)));
