@@ -322,12 +322,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     };
 
     let uid = object.uid().unwrap_or_default();
-    if uid != known {
-        // The job was recreated under the same name.
-        context.cache.passes.remove(&known);
-        context.monitor.forget(&known);
-        context.metrics.forget(&known);
-    }
+    forget_if_recreated(context, &known, &uid);
 
     // A deletion goes ahead regardless: the finalizer would otherwise hold the job forever.
     if let Some(part) = unknown_part(&object).filter(|_| object.metadata.deletion_timestamp.is_none()) {
@@ -428,6 +423,15 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     }
 
     Ok(Some(next_wait(context, &key, &job, &decision, &observation.observed.target, deadline)))
+}
+
+/// Drops what is known of a job that another has replaced under the same name.
+fn forget_if_recreated(context: &Context, known_uid: &str, uid: &str) {
+    if uid != known_uid {
+        context.cache.passes.remove(known_uid);
+        context.monitor.forget(known_uid);
+        context.metrics.forget(known_uid);
+    }
 }
 
 fn note_failure(context: &Context, uid: &str, error: &ExecuteError) {
