@@ -15,6 +15,8 @@ pub(super) const PG_CATALOG: i64 = 11;
 pub(super) const PUBLIC: i64 = 2200;
 pub(super) const SCHEMAS: [(i64, &str); 3] = [(PG_CATALOG, "pg_catalog"), (PUBLIC, "public"), (13_000, "information_schema")];
 const FIRST_PROCEDURE: i64 = 9000;
+/// Clients compare the results of functions with these. No value has them.
+const PSEUDO_TYPES: [Type; 6] = [Type::TRIGGER, Type::EVENT_TRIGGER, Type::VOID, Type::RECORD, Type::CSTRING, Type::INTERNAL];
 
 pub(super) struct Objects {
     pub catalog: Catalog,
@@ -72,10 +74,17 @@ impl Objects {
                     .and_then(|name| name.find(&self.relations, |relation| &relation.name).map(|found| found.oid));
                 own.or_else(|| Some(Definition::find(schema, name)?.oid))
             }
-            Type::REGTYPE => types::named(name).map(|pg_type| pg_type.oid().into()),
+            Type::REGTYPE => {
+                let pseudo_type = || PSEUDO_TYPES.into_iter().find(|pg_type| pg_type.name() == name);
+                types::named(name).or_else(pseudo_type).map(|pg_type| pg_type.oid().into())
+            }
             Type::REGNAMESPACE => SCHEMAS.iter().find(|(_, known)| *known == plain).map(|(oid, _)| *oid),
             Type::REGROLE => (plain == self.catalog.login.role()).then_some(OWNER),
-            _ => self.procedures.iter().find(|(_, known)| known == name).map(|(oid, _)| *oid),
+            _ => {
+                // No function here is overloaded, so the types of its arguments don't matter.
+                let name = name.split_once('(').map_or(name, |(name, _)| name.trim_end());
+                self.procedures.iter().find(|(_, known)| known == name).map(|(oid, _)| *oid)
+            }
         }
     }
 

@@ -132,10 +132,27 @@ fn binary(array: &ArrayRef, pg_type: &Type) -> Writer {
         Type::CHAR => strings(array, |text, out| out.push(text.bytes().next().unwrap_or(0))),
         Type::UUID => strings(array, |text, out| out.extend(uuid::Uuid::parse_str(text).unwrap_or_default().as_bytes())),
         Type::NUMERIC => strings(array, numeric::encode),
+        Type::INT2_VECTOR => strings(array, |text, out| binary_vector(text, &Type::INT2, out)),
+        Type::OID_VECTOR => strings(array, |text, out| binary_vector(text, &Type::OID, out)),
         // After the format's version.
         Type::JSONB => strings(array, |text, out| out.extend([1].iter().chain(text.as_bytes()))),
         Type::JSON => documents(array),
         _ => texts(array),
+    }
+}
+
+/// Numbers with blanks between them, as an array that is counted from 0.
+fn binary_vector(text: &str, element: &Type, out: &mut Vec<u8>) {
+    let numbers = Vec::from_iter(text.split_whitespace().map(|number| number.parse::<i64>().unwrap_or(0)));
+    let [dimensions, has_nulls, lower_bound] = [1, 0, 0];
+    for word in [dimensions, has_nulls, element.oid(), numbers.len() as u32, lower_bound] {
+        out.put_u32(word);
+    }
+
+    let bytes = types::length(element) as usize;
+    for number in numbers {
+        out.put_u32(bytes as u32);
+        out.put_int(number, bytes);
     }
 }
 

@@ -50,7 +50,7 @@ impl Binder {
             (Shape::Null, ..) => return Ok(Scalar { pg_type: to, ..value }),
             _ if from == to => return Ok(value),
             (_, _, Kind::Other | Kind::Record) => return Err(unsupported(format!("{from}::{to}"))),
-            (Shape::Parameter(index), ..) => _ = self.parameters[*index].get_or_insert(super::sent(&to)),
+            (Shape::Parameter(index), ..) => _ = self.parameters[*index].get_or_insert(super::stored(&to)),
             (_, Kind::Number | Kind::Reference, Kind::Number | Kind::Reference) | (_, Kind::Text, Kind::Text) => {
                 return Ok(Scalar { pg_type: to, ..value });
             }

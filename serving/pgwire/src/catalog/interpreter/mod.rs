@@ -80,7 +80,7 @@ impl Interpreted {
         let schema = self.schema();
         let mut columns = Vec::new();
         for (at, (_, pg_type)) in self.relation.columns.iter().enumerate() {
-            let values = rows.iter().map(|row| casts::cast(&state.objects, &row[at], pg_type, &sent(pg_type)));
+            let values = rows.iter().map(|row| casts::cast(&state.objects, &row[at], pg_type, &stored(pg_type)));
             columns.push(Value::to_array(&Vec::from_iter(&values.collect::<Result<Vec<_>>>()?), schema.field(at).data_type())?);
         }
 
@@ -89,11 +89,20 @@ impl Interpreted {
     }
 }
 
-/// The type in which clients send and receive values of this one.
+/// The type of its values in a result, and of a parameter. A vector is kept as its text.
+fn stored(pg_type: &Type) -> Type {
+    match Kind::of(pg_type) {
+        Kind::List { is_vector: true, .. } => Type::TEXT,
+        Kind::List { element, .. } if stored(&element) != element => Type::TEXT_ARRAY,
+        _ => sent(pg_type),
+    }
+}
+
+/// The type that a result declares for values of this one.
 fn sent(pg_type: &Type) -> Type {
     match Kind::of(pg_type) {
-        Kind::Reference | Kind::Record | Kind::List { is_vector: true, .. } => Type::TEXT,
-        Kind::List { element, .. } if sent(&element) != element => Type::TEXT_ARRAY,
+        Kind::Reference | Kind::Record => Type::TEXT,
+        Kind::List { element, .. } if stored(&element) != element => Type::TEXT_ARRAY,
         _ if matches!(*pg_type, Type::UNKNOWN | Type::XID) => Type::TEXT,
         _ => pg_type.clone(),
     }
