@@ -27,6 +27,7 @@ const DELIVERY_BYTES_MAX: usize = 4 << 20;
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a view that was read before may be missing, as during an edit that is rolled back.
 const MISSING_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -72,8 +73,11 @@ async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<D
 
     let authorities = table.ca.as_ref().map(read_ca).transpose().map_err(|reason| Diagnostic::new(Code::Certificates, reason))?;
     let builder = http::builder_with(tiderace_tls::client(authorities.map_or(Trust::SYSTEM, Trust::Authorities)), Duration::MAX);
+    let builder = builder.no_proxy().http2_prior_knowledge().connect_timeout(PING_INTERVAL);
+
+    // The library takes a connection for idle once its client is dropped, although a response still streams.
     let builder =
-        builder.no_proxy().http2_prior_knowledge().http2_keep_alive_interval(PING_INTERVAL).connect_timeout(PING_INTERVAL);
+        builder.http2_keep_alive_interval(PING_INTERVAL).http2_keep_alive_timeout(PING_TIMEOUT).http2_keep_alive_while_idle(true);
     let client = builder.build().map_err(Diagnostic::internal)?;
     let shared = table.clone();
     let service = tower::service_fn(move |request: Request<tonic::body::Body>| {

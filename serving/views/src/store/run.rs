@@ -155,7 +155,8 @@ impl RunBuilder {
         let common = |before: &Block| before.row(before.len() - 1).iter().zip(first).take_while(|(a, b)| a == b).count();
         let length = self.previous.as_ref().map_or(0, |before| first.len().min(common(before) + 1));
 
-        let is_tiny = run.slots.is_empty() && bytes.len() < PAGE_BYTES / 4;
+        // It would waste most of a page. Rows that are seldom read are worth more of that, as memory is what limits a history.
+        let is_tiny = run.slots.is_empty() && bytes.len() < PAGE_BYTES / if self.prefers_disk { 16 } else { 4 };
         let has_room = !self.prefers_disk && run.space.memory_bytes() < run.space.options.resident_bytes(run.bytes());
         let (place, kept_bytes) = if !is_tiny && !has_room && run.space.write(bytes, &mut run.pages) {
             (Place::Disk { first_page, length: bytes.len() as u32, checksum: crc32c::crc32c(bytes) }, size_of::<u32>())

@@ -313,3 +313,28 @@ fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed()
         assert!(out.exit != 0 && out.notes.contains(expected), "{wrong}: {}", out.notes);
     }
 }
+
+#[cfg(feature = "flight")]
+#[test]
+fn a_job_notices_that_the_job_of_its_view_is_silent_and_goes_on_afterwards() {
+    use rustix::process::Signal;
+
+    let [first_folder, second_folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let port = fixed_port(21_700);
+    let first = Served::start(first_folder.path(), SHOP, &[&format!("--sql-port={port}"), "--checkpoint-dir=c"]);
+    post_orders(&first, 5..6);
+
+    let sql = format!(
+        "CREATE TABLE totals (total BIGINT)
+          WITH (connector = 'tiderace', url = 'grpc://127.0.0.1:{port}', view = 'totals', password = '{PASSWORD}');
+        CREATE MATERIALIZED VIEW copied AS SELECT * FROM totals;"
+    );
+    let second = Served::start(second_folder.path(), &sql, &[]);
+    second.await_rows("TABLE copied", &["5"]);
+
+    super::signal(first.child.id(), Signal::STOP);
+    until("a warning", || holds(second.log().contains("waiting for view `totals`"), second.log()));
+    super::signal(first.child.id(), Signal::CONT);
+    post_orders(&first, 2..3);
+    second.await_rows("TABLE copied", &["7"]);
+}

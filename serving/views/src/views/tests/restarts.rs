@@ -8,6 +8,7 @@ use tiderace_base::error::Code;
 
 use super::*;
 use crate::store::block::Block;
+use crate::store::space::PAGE_BYTES;
 use crate::{Change, Delivered, Followed, Follower, ReplicaStream, WriteToken};
 
 const MEMORY_BYTES: usize = 400_000;
@@ -249,4 +250,14 @@ fn any_block_that_parses_can_be_read() {
         bytes[random.below(20)] = random.below(50) as u8;
         assert!(Block::parse(bytes.into()).is_none_or(|block| block.entries().all(|(row, _)| row.len() < valid.len())));
     }
+}
+
+#[tokio::test]
+async fn small_steps_of_a_followed_view_go_to_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut job = restore(options(folder.path()), &Model::new(), 1);
+    resume(&job.views, &mut Subscriber::default(), usize::MAX).await;
+    job.epoch(&numbered(0..1, 0, 1), &[]);
+    job.epoch(&[], &[]);
+    assert_eq!(job.views.store.published.borrow().timeline(Read::Committed).histories[1].disk_bytes(), PAGE_BYTES);
 }
