@@ -16,7 +16,7 @@ TIDERACE := $(CARGO_TARGET_DIR)/$(addsuffix /,$(CARGO_BUILD_TARGET))release/tide
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions test-mysql-versions check-arm64 test-package e2e e2e-core
-.PHONY: bench-tpch test-tpc test-spark deploy release lint-workflows test-release test-deploy
+.PHONY: check-cloud bench-tpch test-tpc test-spark deploy release lint-workflows test-release test-deploy
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-databases bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
@@ -64,6 +64,10 @@ test-all: ## Test all features, and run the lints, rustdoc, slow tests, all seed
 
 test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter; FEATURES=full for all of the worker's)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
+
+check-cloud: setup ## Test a real bucket as a store of checkpoints, with the login of the environment (URL=s3://…, gs://… or abfss://…)
+	$(if $(URL),,$(error name a bucket and a prefix: make check-cloud URL=gs://BUCKET/PATH))
+	@TIDERACE_CLOUD_URL='$(URL)' .ci/test-crate storage --ignored --show-output the_bucket_of_check_cloud
 
 slt: setup ## Run the SQL tests of one file in engine/tests/slt (FILE=join), or of all
 	@.ci/test-crate engine $(if $(FILE),--exact slt::$(basename $(notdir $(FILE))),slt::)

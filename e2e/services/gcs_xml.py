@@ -2,13 +2,15 @@
 
 Usage: gcs_xml.py PORT SERVER_PORT SERVER_COMMAND...
 
-The server still decides whether a condition holds, and answers reads, listings and deletes itself.
+The server still decides whether a condition holds, and answers reads, listings and deletes itself. As Google's service
+may, this one refuses a second change of an object within a second.
 """
 
 import json
 import re
 import subprocess
 import sys
+import time
 import uuid
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -16,6 +18,8 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 Response = tuple[int, dict[str, str], bytes]
 UPLOADS: dict[str, dict[int, bytes]] = {}
+CHANGE_INTERVAL_S = 1.0
+CHANGED: dict[str, float] = {}
 
 
 def forward(method: str, path: str, headers: dict[str, str], body: bytes = b"") -> Response:
@@ -54,9 +58,22 @@ class Handler(BaseHTTPRequestHandler):
             return 200, {}, f"<InitiateMultipartUploadResult><UploadId>{upload}</UploadId></InitiateMultipartUploadResult>".encode()
         if "uploadId" in query:
             return self.continue_upload(bucket, key, query, body)
-        if self.command == "PUT":
-            return store(bucket, key, body, self.headers["x-goog-if-generation-match"])
+        if self.command in ("PUT", "DELETE"):
+            return self.change(bucket, key, body)
+        return self.pass_on()
+
+    def pass_on(self) -> Response:
         return forward(self.command, self.path, {name: value for name, value in self.headers.items() if name.lower() != "host"})
+
+    def change(self, bucket: str, key: str, body: bytes) -> Response:
+        # A condition that fails changes nothing, and so is not limited.
+        generation = self.headers["x-goog-if-generation-match"]
+        if not generation and time.monotonic() < CHANGED.get(key, -CHANGE_INTERVAL_S) + CHANGE_INTERVAL_S:
+            return error(429, "SlowDown")
+        response = store(bucket, key, body, generation) if self.command == "PUT" else self.pass_on()
+        if response[0] < 300:
+            CHANGED[key] = time.monotonic()
+        return response
 
     def continue_upload(self, bucket: str, key: str, query: dict[str, str], body: bytes) -> Response:
         if query["uploadId"] not in UPLOADS:

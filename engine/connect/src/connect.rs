@@ -40,6 +40,8 @@ pub use crate::traits::any_source::Source;
 #[doc(hidden)]
 pub use crate::traits::composite;
 #[doc(hidden)]
+pub use crate::traits::exactly_once;
+#[doc(hidden)]
 pub use crate::traits::hints::ScanHints;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 #[doc(hidden)]

@@ -4,13 +4,15 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `s3`, `socket`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
+//! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `s3`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
+//! | `connection` | what the clients of servers share: waits, retries, sockets and the reader of a capture |
 //! | `infer` | reads files and tables to find their columns |
 //! | `legacy` | adapts connectors that were written for earlier releases |
 #![doc(hidden)]
 
 mod builtin;
 pub mod connect;
+pub mod connection;
 pub mod format;
 mod held;
 pub mod infer;
@@ -19,7 +21,6 @@ mod legacy;
 pub mod outbox;
 #[doc(hidden)]
 pub mod s3;
-pub mod socket;
 mod table;
 pub mod table_files;
 mod traits;

@@ -2,6 +2,7 @@
 #![doc(hidden)]
 
 pub mod http;
+pub mod oauth;
 pub mod objects;
 mod runtime;
 

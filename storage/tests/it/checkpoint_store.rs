@@ -1,11 +1,12 @@
 //! Checkpoint stores on a directory, in memory, and on a mock service. The worker's tests have the one on a real S3 server.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tiderace_storage::{CheckpointStore, CheckpointStoreError, Created, DirectoryStore, ObjectCheckpointStore};
 
-use crate::store_contract::{block_on, client, conforms, fences, name, run};
+use crate::store_contract::{block_on, client, conforms, conforms_as_bucket, fences, name, run};
 
 #[test]
 fn a_directory_keeps_the_promises_of_a_store() {
@@ -48,6 +49,15 @@ fn memory_keeps_the_promises_of_a_store() {
         conforms(Arc::new(one)).await;
         assert_eq!(two.list("").await.unwrap().len(), 1);
     });
+}
+
+#[test]
+#[ignore = "needs a bucket: make check-cloud URL=…"]
+fn the_bucket_of_check_cloud_keeps_the_promises_of_a_store() {
+    let url = std::env::var("TIDERACE_CLOUD_URL").expect("run this test with make check-cloud");
+    let url = format!("{}/tiderace-check-{:016x}", url.trim_end_matches('/'), RandomState::new().hash_one(0));
+    println!("writing below {url}");
+    conforms_as_bucket(&ObjectCheckpointStore::open(&url).unwrap());
 }
 
 #[test]

@@ -80,6 +80,30 @@ pub async fn fences(store: Arc<dyn CheckpointStore>) {
     }
 }
 
+/// All that checkpoints need of an object store. The prefix must be empty, and has no objects afterwards.
+pub fn conforms_as_bucket(store: &ObjectCheckpointStore) {
+    // Without Tokio, as in the engine.
+    block_on(conforms(Arc::new(store.clone())));
+    block_on(store.check_conditional_writes()).unwrap();
+    run(fences(Arc::new(store.clone())));
+
+    let folder = store.folder(&name("core-0"));
+    let file = name("large");
+    let content: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(70_000);
+    for bytes in [0, 1000, content.len()] {
+        folder.upload(&file, bytes as u64, &mut content.as_slice()).unwrap();
+        let mut copy = Vec::new();
+        folder.download(&file, bytes as u64, &mut copy).unwrap();
+        assert!(copy == content[..bytes], "{bytes} bytes");
+    }
+
+    assert!(folder.upload(&file, content.len() as u64 + 1, &mut content.as_slice()).is_err(), "the source is short");
+    assert_eq!(block_on(folder.list("")).unwrap(), [(file.clone(), content.len() as u64)]);
+    assert_eq!((block_on(store.list("")).unwrap(), block_on(store.folders()).unwrap()), (vec![], vec!["core-0".to_owned()]));
+    block_on(folder.remove_all(&[file])).unwrap();
+    assert_eq!(block_on(folder.list("")).unwrap(), []);
+}
+
 pub fn run(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap().block_on(test);
 }

@@ -32,7 +32,7 @@ const MARKS: [(Layout, &str, &str, &str); 3] = [
 
 /// The lake table whose folder is `pattern`, if any.
 pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Connectors) -> Result<Option<FoundTable>> {
-    if pattern.is_glob() {
+    if pattern.is_glob() || pattern.client().map_or(Ok(false), is_file_on_azure)? {
         return Ok(None);
     }
 
@@ -60,6 +60,15 @@ pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Co
 
     let table = describe(path, &options)?;
     Ok(Some(FoundTable { options: located.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(), ..table }))
+}
+
+/// With a hierarchical namespace, Azure refuses to list what is below a file. A directory there is an empty object.
+fn is_file_on_azure(client: &Arc<Client>) -> Result<bool> {
+    let key = &client.location.key;
+    if client.location.service != s3::Service::Azure || key.is_empty() || key.ends_with('/') {
+        return Ok(false);
+    }
+    Ok(client.head(key).map_err(|failure| failure.error)?.is_some_and(|object| object.size() > 0))
 }
 
 /// Refuses a glob or a folder that matches data files of a lake table. A single file may be read by its name.

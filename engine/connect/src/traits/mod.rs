@@ -4,6 +4,8 @@ pub mod any_sink;
 pub mod any_source;
 #[doc(hidden)]
 pub mod composite;
+#[doc(hidden)]
+pub mod exactly_once;
 pub mod hints;
 pub mod history;
 pub mod known_target;

@@ -32,6 +32,15 @@ pub(crate) struct Block {
     pub(crate) deleted: BooleanBuffer,
 }
 
+/// What a delete has in the columns outside its key.
+#[derive(Clone, Copy)]
+pub(crate) enum Deletes {
+    /// Defaults, as the row stays in the table for good.
+    Blank,
+    /// The deleted row's values, where it has them. The table has accepted those before.
+    WithValues,
+}
+
 /// How each of a sink's records begins.
 pub(crate) fn signature(settings: &Settings) -> Vec<u8> {
     [MAGIC, XxHash3_64::oneshot(settings.target().as_bytes()).to_le_bytes()].concat()
@@ -40,6 +49,10 @@ pub(crate) fn signature(settings: &Settings) -> Vec<u8> {
 impl Block {
     pub(crate) fn slice(&self, start: usize, length: usize) -> Self {
         Self { rows: self.rows.slice(start, length), deleted: self.deleted.slice(start, length) }
+    }
+
+    pub(crate) fn has_deletes(&self) -> bool {
+        self.deleted.count_set_bits() > 0
     }
 
     /// The rows that the table would change, each with the reason. Of a delete only the key matters.
@@ -65,7 +78,13 @@ impl Block {
     }
 
     /// The statement and its data. That is a single batch, so the server can't take a part of it for the whole.
-    pub(crate) fn insert(&self, settings: &Settings, table: &Table, first_version: u64) -> Result<(String, Bytes)> {
+    pub(crate) fn insert(
+        &self,
+        settings: &Settings,
+        table: &Table,
+        first_version: u64,
+        deletes: Deletes,
+    ) -> Result<(String, Bytes)> {
         let bindings = table.columns.bind(settings, self.rows.schema_ref())?;
         if let Some((_, flaw)) = self.flaws(&bindings).first() {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
@@ -73,14 +92,16 @@ impl Block {
         }
 
         let mut columns = self.columns();
-        let has_deletes = self.deleted.count_set_bits() > 0;
-        if has_deletes {
-            let sources: Vec<_> =
-                self.deleted.iter().enumerate().map(|(row, is_deleted)| if is_deleted { (1, 0) } else { (0, row) }).collect();
-            for ((_, column), binding) in columns.iter_mut().zip(&bindings).filter(|(_, binding)| !binding.is_key) {
-                *column = interleave(&[&**column, &*binding.domain.filler(column.data_type())], &sources)
-                    .map_err(Diagnostic::internal)?;
-            }
+        let has_deletes = self.has_deletes();
+        for ((_, column), binding) in columns.iter_mut().zip(&bindings).filter(|(_, binding)| has_deletes && !binding.is_key) {
+            let is_filled = match deletes {
+                Deletes::Blank => self.deleted.clone(),
+                Deletes::WithValues => &self.deleted & &!&binding.domain.contains(column),
+            };
+            let sources =
+                Vec::from_iter(is_filled.iter().enumerate().map(|(row, is_filled)| if is_filled { (1, 0) } else { (0, row) }));
+            *column =
+                interleave(&[&**column, &*binding.domain.filler(column.data_type())], &sources).map_err(Diagnostic::internal)?;
         }
 
         match &table.mode {

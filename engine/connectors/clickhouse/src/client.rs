@@ -104,19 +104,7 @@ impl Client {
     }
 
     /// Retries until the server has confirmed the work.
-    pub(crate) fn persist<T>(&self, mut work: impl FnMut() -> Attempt<T>) -> Result<T> {
-        let progress = &self.settings.progress;
-        let mut retries = 0;
-        loop {
-            let pause = match work() {
-                Ok(result) => {
-                    progress.note_available();
-                    return Ok(result);
-                }
-                Err(fault) => progress.pause_after(fault, retries)?,
-            };
-            block_on(&self.run, async move { tokio::time::sleep(pause).await })?;
-            retries += 1;
-        }
+    pub(crate) fn persist<T>(&self, work: impl FnMut() -> Attempt<T>) -> Result<T> {
+        self.settings.progress.persist(&self.run, work)
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::Diagnostic;
 use tiderace_connect::connect::WriteStamp;
+use tiderace_connect::connect::exactly_once::Record;
 use tiderace_http::client::Attempt;
 use uuid::Uuid;
 
@@ -36,6 +37,12 @@ impl Position {
 
     pub(crate) fn is_complete(self) -> bool {
         self == Self::after(self.checkpoint())
+    }
+
+    pub(crate) fn record(self) -> Record {
+        let begun = self.checkpoint();
+        let complete = if self.is_complete() { begun } else { begun.saturating_sub(1) };
+        Record { complete, begun, rival: None }
     }
 }
 

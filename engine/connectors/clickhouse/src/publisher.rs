@@ -4,14 +4,16 @@ use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
+use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, RunCheckpoints, WriteStamp, offline};
-use tiderace_http::client::Attempt;
-use tiderace_http::delivery::{lock, open_outbox};
+use tiderace_http::client::{Attempt, Fault};
+use tiderace_http::delivery::open_outbox;
 use twox_hash::XxHash3_64;
 use uuid::Uuid;
 
-use crate::block::{self, Block, Joiner};
+use crate::block::{self, Block, Deletes, Joiner};
 use crate::client::Client;
 use crate::commits::{self, Commit, Position};
 use crate::options::{ON_UNKNOWN, Settings};
@@ -68,15 +70,14 @@ impl Publisher {
 
         let found = Commit::read(&this.client, &this.job)?;
         let sent = this.outbox.as_ref().map_or(Ok(0), Outbox::sent)?;
-        if let Some(commit) = found.as_ref().filter(|commit| commit.position.checkpoint() > this.first_checkpoint()) {
-            return Err(this.overtaken(commit, this.first_checkpoint()).into());
-        }
+        let history = History { sent, newest: this.first_checkpoint(), stage: Stage::at_start(run) };
+        let decision = exactly_once::decide(found.as_ref().map(|commit| commit.position.record()), history, history.newest);
 
-        this.check_history(&table)?;
-        if found.is_none() && run.is_new_target() {
-            this.reset_commit(&table, &this.job, Position::after(sent))?;
+        // An old copy is older than the table's updates too, and a loss is accepted only by a start that passes.
+        if !matches!(decision, Err(Refusal::OldCopy { .. })) {
+            this.check_history(&table)?;
         }
-        this.checked_commit(&table, &this.job, sent)?;
+        this.continue_from(&table, &this.job, found, sent, decision.err())?;
 
         offline::remember(run, &table.columns)?;
         Ok(this)
@@ -187,7 +188,7 @@ impl Publisher {
         client.persist(|| {
             // The time is read before the record, so a paused process can't get versions above its successor's later inserts.
             let table = Table::describe(client)?;
-            let mut commit = self.own_commit(&table, output)?;
+            let (mut commit, _) = self.own_commit(&table, output)?;
             let window = table.window();
             let is_new = match (commit.position.cmp(&position), window) {
                 (Ordering::Greater, _) => return Ok(()),
@@ -202,13 +203,19 @@ impl Publisher {
                 commit = Commit { position, output: output.id, begun_ns: table.now_ns, parts, next_version, stamp, ..commit };
             }
 
-            let (statement, data) = block.insert(&client.settings, &table, commit.next_version.saturating_sub(rows))?;
+            let encode = |deletes| block.insert(&client.settings, &table, commit.next_version.saturating_sub(rows), deletes);
+            let blank = encode(Deletes::Blank)?;
             if is_new {
                 commit.write(client)?;
             }
 
             let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
-            client.insert(&statement, data, &token, window.and(Some(&table)))
+            let send = |(statement, data): (String, _)| client.insert(&statement, data, &token, window.and(Some(&table)));
+            match send(blank) {
+                // A computed column or a constraint may fail on defaults, as by dividing by zero.
+                Err(Fault::Failed(_)) if block.has_deletes() => send(encode(Deletes::WithValues)?),
+                sent => sent,
+            }
         })?;
 
         client.settings.progress.note_sent(rows);
@@ -218,11 +225,8 @@ impl Publisher {
     fn complete(&self, output: &Output<'_>) -> Result<()> {
         self.client.persist(|| {
             let table = Table::describe(&self.client)?;
-            let commit = self.own_commit(&table, output)?;
+            let (commit, Verdict::Apply) = self.own_commit(&table, output)? else { return Ok(()) };
             let position = Position::after(output.checkpoint);
-            if commit.position >= position {
-                return Ok(());
-            }
             let table_id = if matches!(table.mode, Mode::Upsert { .. }) { table.id } else { String::new() };
             Commit { position, output: output.id, table_id, ..commit }.write(&self.client)
         })
@@ -253,45 +257,70 @@ impl Publisher {
         })
     }
 
-    /// Fails if another process has published for the job.
-    fn own_commit(&self, table: &Table, output: &Output<'_>) -> Attempt<Commit> {
-        let commit = self.checked_commit(table, output.job, output.sent)?;
-        let found = commit.position.checkpoint();
-        if found > output.newest
-            || found == output.checkpoint && commit.output != output.id
-            || found < output.checkpoint && !commit.position.is_complete()
-        {
-            return Err(self.overtaken(&commit, output.checkpoint).into());
-        }
+    /// The record to continue from, and the verdict on the output. Fails if another process has published for the job.
+    fn own_commit(&self, table: &Table, output: &Output<'_>) -> Attempt<(Commit, Verdict)> {
+        let found = Commit::read(&self.client, output.job)?;
+        let record = found.as_ref().map(|commit| {
+            let record = commit.position.record();
+            let has_other_rows = match record.begun.cmp(&output.checkpoint) {
+                Ordering::Equal => commit.output != output.id,
+                // Half of a commit that this job has completed is a loss.
+                Ordering::Less => record.begun > record.complete.max(output.sent),
+                Ordering::Greater => false,
+            };
+            Record { rival: has_other_rows.then_some(Rival::Copy), ..record }
+        });
 
-        Ok(commit)
+        let history = History { sent: output.sent, newest: output.newest, stage: Stage::Unclaimed };
+        let decision = exactly_once::decide(record, history, output.checkpoint);
+        let commit = self.continue_from(table, output.job, found, output.sent, decision.err())?;
+        Ok((commit, decision.unwrap_or(Verdict::Apply)))
     }
 
-    /// Fails if the server has lost what the job has sent. A job writes a key only when it changes, so upserts also need their table.
-    fn checked_commit(&self, table: &Table, job: &str, sent: u64) -> Attempt<Commit> {
-        let settings = &self.client.settings;
-        let found = Commit::read(&self.client, job)?.filter(|commit| commit.position >= Position::after(sent));
-        let evidence = match &found {
-            None if sent == 0 => return self.reset_commit(table, job, Position::after(0)),
-            None => format!("{} lacks checkpoint {sent}, so the server was restored or is a different one", commits::TABLE),
-            Some(commit) if commit.table_id.is_empty() || commit.table_id == table.id && !table.is_empty => {
-                return Ok(commit.clone());
+    /// The record to continue from, which is written if there is none. Fails with the refusal, unless that is an accepted loss.
+    fn continue_from(
+        &self,
+        table: &Table,
+        job: &str,
+        found: Option<Commit>,
+        sent: u64,
+        refusal: Option<Refusal>,
+    ) -> Attempt<Commit> {
+        let target = self.client.settings.target();
+        if let Some(refusal) = refusal {
+            let error = refusal.diagnose(Code::CommitMismatch, format_args!("the record of {target} in {}", commits::TABLE));
+            if !matches!(refusal, Refusal::LostCommit { .. }) {
+                return Err(error.into());
             }
-            Some(_) => "it was truncated or created again".to_owned(),
-        };
-
-        let message = format!("{} may have lost rows that the job wrote: {evidence}", settings.target());
-        if settings.accepted_loss != Some(sent) {
-            let hint = format!(
-                "empty it and run the job without its state; if it has those rows, or to go on without them, set '{ACCEPT_LOSS}' = '{sent}'"
-            );
-            return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
+            self.accept_loss(error, sent)?;
         }
 
-        tracing::warn!(sink = settings.name, code = %Code::CommitMismatch, "{message}");
-        let Some(commit) = found else { return self.reset_commit(table, job, Position::after(sent)) };
+        let Some(commit) = found.filter(|_| refusal.is_none()) else {
+            return self.reset_commit(table, job, Position::after(sent));
+        };
+
+        // A job writes a key only when it changes, so upserts also need their table.
+        if commit.table_id.is_empty() || commit.table_id == table.id && !table.is_empty {
+            return Ok(commit);
+        }
+        let message = format!("{target} may have lost rows that the job wrote: it was truncated or created again");
+        self.accept_loss(Diagnostic::new(Code::CommitMismatch, message), sent)?;
+
         let commit = Commit { table_id: String::new(), ..commit };
         commit.write(&self.client).map(|()| commit)
+    }
+
+    fn accept_loss(&self, loss: Diagnostic, sent: u64) -> Result<()> {
+        let settings = &self.client.settings;
+        if settings.accepted_loss == Some(sent) {
+            tracing::warn!(sink = settings.name, code = %loss.code, "{}", loss.message);
+            return Ok(());
+        }
+
+        Err(loss.hint(format!(
+            "empty the table and run the job without its state; if it has those rows, or to go on without them, set \
+             '{ACCEPT_LOSS}' = '{sent}'"
+        )))
     }
 
     /// Writes a sink's first record. Its versions begin above the table's, whoever wrote those.
@@ -318,15 +347,5 @@ impl Publisher {
         let sink = settings.name.clone();
         let commit = Commit { target, job, sink, position, next_version: highest + 1, lineage, stamp, ..Commit::default() };
         commit.write(&self.client).map(|()| commit)
-    }
-
-    fn overtaken(&self, commit: &Commit, checkpoint: u64) -> Diagnostic {
-        let message = format!(
-            "{} has other rows of this job, from checkpoint {}, but the job is at {checkpoint}: its checkpoint directory is an old copy, \
-             or a second process is running",
-            self.client.settings.target(),
-            commit.position.checkpoint()
-        );
-        Diagnostic::new(Code::CommitMismatch, message).hint("run one instance of the job, from its newest checkpoint")
     }
 }

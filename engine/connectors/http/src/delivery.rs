@@ -1,25 +1,19 @@
 //! What the sinks that publish by HTTP have in common: their run, their outbox, and their retries and status.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Fields, Schema};
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
 use tiderace_connect::connect::outbox::Outbox;
-use tiderace_connect::connect::{ConnectorStatus, RunCheckpoints};
+use tiderace_connect::connect::{ConnectorStatus, JobRun, RunCheckpoints};
+use tiderace_connect::connection::{Retry, Waiting, backoff};
 use tiderace_connect::table_files;
 
-use crate::client::Fault;
-
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
-
-/// Locks data that a panic can't leave inconsistent.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use crate::client::{Attempt, Fault};
 
 /// The rows with the names and metadata of the table's columns, instead of the query's.
 pub fn renamed(rows: &RecordBatch, table: &Schema) -> Result<RecordBatch> {
@@ -70,12 +64,12 @@ pub struct Progress {
     server: String,
     retries_max: u64,
     unsent: AtomicU64,
-    outage: Mutex<Option<String>>,
+    outage: Waiting,
 }
 
 impl Progress {
     pub fn new(server: String, retries_max: Option<u64>) -> Self {
-        Self { server, retries_max: retries_max.unwrap_or(u64::MAX), unsent: AtomicU64::new(0), outage: Mutex::new(None) }
+        Self { server, retries_max: retries_max.unwrap_or(u64::MAX), unsent: AtomicU64::new(0), outage: Waiting::default() }
     }
 
     pub fn reset(&self) {
@@ -93,18 +87,23 @@ impl Progress {
     }
 
     pub fn note_available(&self) {
-        *lock(&self.outage) = None;
+        self.outage.set(None);
     }
 
-    /// Reports an outage, and returns the pause before the next try. Fails if there is to be none.
-    pub fn pause_after(&self, fault: Fault, retries: u64) -> Result<Duration> {
+    /// Retries until the server has confirmed the work.
+    pub fn persist<T>(&self, run: &JobRun, work: impl FnMut() -> Attempt<T>) -> Result<T> {
+        let Self { server, retries_max, outage, .. } = self;
+        let retry = Retry { server, waiting: outage, retries_max: *retries_max, is_cancelled: &|| run.is_aborted() };
+        retry.run(work).map_err(|fault| self.diagnose(fault))
+    }
+
+    /// For concurrent requests, which must not block: reports an outage, and returns the pause before the next try. Fails if there
+    /// is to be none.
+    pub(crate) fn pause_after(&self, fault: Fault, retries: u64) -> Result<Duration> {
         match fault {
             Fault::Unavailable(why, pause) if retries < self.retries_max => {
-                let what = format!("{}: {why}", self.server);
-                if lock(&self.outage).replace(what.clone()).is_none() {
-                    tracing::warn!("waiting for {what}");
-                }
-                Ok((BACKOFF_MIN * (1 << retries.min(8))).min(BACKOFF_MAX).max(pause))
+                self.outage.update(format!("{}: {why}", self.server));
+                Ok(backoff(retries).max(pause))
             }
             fault => Err(self.diagnose(fault)),
         }
@@ -123,6 +122,6 @@ impl Progress {
 
     pub fn status(&self) -> ConnectorStatus {
         let behind = Some(self.unsent.load(Ordering::Relaxed));
-        ConnectorStatus { behind, waits_for: lock(&self.outage).clone(), counts: Vec::new() }
+        ConnectorStatus { behind, ..self.outage.status() }
     }
 }

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use reqwest::{Client, Method, StatusCode, Url};
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
 use tiderace_connect::connect::{Rejected, TableSpec};
 use tiderace_connect::format::cells::row_json;
 
 use crate::client::{Attempt, Fault, Reply, Tls, parse_url, url_text};
 use crate::codes::Codes;
-use crate::delivery::lock;
 use crate::gateway;
-use crate::oidc::Tokens;
+use crate::oidc::Login;
 use crate::options::{self, NO_ROW_CODES, RETRY_CODES, TLS, TOKEN_URL, URL, URL_MAP};
 use crate::template::{Template, Values};
 
@@ -37,7 +37,7 @@ pub(crate) struct Endpoint {
     ignored: Ignored,
     timeout: Duration,
     tls: Tls,
-    tokens: Option<Tokens>,
+    login: Option<Login>,
     /// A `Retry-After` holds back all requests of the table in this process.
     paused_until: Mutex<Instant>,
     /// The last lookup that has found a row.
@@ -81,14 +81,14 @@ impl Endpoint {
         let options = table.options;
         let (url, sample) = read_url(table)?;
         let headers = read_headers(table, prefix)?;
-        let tokens = Tokens::read(options)?;
-        let logins = [tokens.is_some(), sample.authority().contains('@'), headers.iter().any(|(name, _)| name == AUTHORIZATION)];
+        let login = Login::read(options)?;
+        let logins = [login.is_some(), sample.authority().contains('@'), headers.iter().any(|(name, _)| name == AUTHORIZATION)];
         if logins.into_iter().filter(|is_given| *is_given).count() > 1 {
             let hint = format!("keep one of: a user in '{URL}', the header Authorization, and '{TOKEN_URL}'");
             return Err(Diagnostic::new(Code::InvalidOption, "the table has more than one login").hint(hint));
         }
 
-        let uses_tls = tokens.iter().map(|tokens| &tokens.url).chain([&sample]).any(|url| url.scheme() == "https");
+        let uses_tls = login.iter().map(|login| &login.url).chain([&sample]).any(|url| url.scheme() == "https");
         Ok(Arc::new(Self {
             origin: sample.origin().ascii_serialization(),
             url,
@@ -99,7 +99,7 @@ impl Endpoint {
             ignored,
             timeout: options::timeout(options, &format!("{prefix}request.timeout"))?,
             tls: Tls::read(options, TLS, uses_tls)?,
-            tokens,
+            login,
             paused_until: Mutex::new(Instant::now()),
             last_hit: Mutex::new(None),
         }))
@@ -156,7 +156,7 @@ impl Endpoint {
         let outcome = self.send_to_service(client, request).await.and_then(|reply| match reply.status {
             status if self.ignored.contains(status) => Ok(Outcome::Ignored),
             status if self.success.contains(status) => Ok(Outcome::Accepted(reply)),
-            status if self.retried.contains(status) => Err(Fault::Unavailable(format!("status {status}"), reply.retry_after())),
+            status if self.retried.contains(status) => Err(Fault::Unavailable(retry_reason(&reply), reply.retry_after())),
             _ => Ok(Outcome::Refused(reply)),
         });
 
@@ -202,17 +202,18 @@ impl Endpoint {
         let build = || {
             client.request(self.method.clone(), request.url.clone()).headers(request.headers.clone()).body(request.body.clone())
         };
-        let Some(tokens) = &self.tokens else { return Reply::of(build()).await };
+        let Some(login) = &self.login else { return Reply::of(build()).await };
 
-        let token = tokens.get(client, None).await?;
-        let reply = Reply::of(build().header(AUTHORIZATION, &token)).await?;
+        let token = login.token(client).await?;
+        let reply = Reply::of(build().bearer_auth(&token)).await?;
         if reply.status != StatusCode::UNAUTHORIZED {
             return Ok(reply);
         }
 
         // A token may be revoked before it expires.
-        let token = tokens.get(client, Some(&token)).await?;
-        Reply::of(build().header(AUTHORIZATION, token)).await
+        login.tokens.reject(&token);
+        let token = login.token(client).await?;
+        Reply::of(build().bearer_auth(token)).await
     }
 
     /// The error for [`Outcome::Refused`]. `hint` is for a request whose content is at fault.
@@ -241,6 +242,12 @@ impl Endpoint {
         let raw = row_json(columns, row, Rejected::RAW_BYTES_MAX);
         Rejected { code: Code::FieldRange, message, origin: self.origin.clone(), position: None, raw }
     }
+}
+
+/// A conflict may never pass, so the user needs the server's words. Other bodies tend to be a gateway's page, or to quote the URL.
+fn retry_reason(reply: &Reply) -> String {
+    let excerpt = if reply.status == StatusCode::CONFLICT { reply.excerpt() } else { String::new() };
+    if excerpt.is_empty() { format!("status {}", reply.status) } else { format!("status {}: {excerpt}", reply.status) }
 }
 
 /// The template, and a URL that it gives.

@@ -8,12 +8,12 @@ use tiderace_connect::connect::{
     CheckpointListener, ConnectorStatus, CoreInit, JobRun, NoRows, PlannedSource, Position, Resumable, SourceCapabilities,
     SourceReader, SourceRef, TableSpec,
 };
+use tiderace_connect::connection::Monitor;
 
 use crate::capture;
-use crate::client::Monitor;
 use crate::offset::Offset;
 use crate::options::{Settings, Start};
-use crate::reader::Reader;
+use crate::reader;
 
 pub fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     Ok(Arc::new(MongoSource { settings: Arc::new(Settings::read(table)?), run: Mutex::default() }))
@@ -60,7 +60,7 @@ impl PlannedSource for MongoSource {
     }
 
     fn status(&self) -> ConnectorStatus {
-        ConnectorStatus { waits_for: self.run().monitor.waits_for(), ..ConnectorStatus::default() }
+        ConnectorStatus { waits_for: self.run().monitor.waiting.get(), ..ConnectorStatus::default() }
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
@@ -74,7 +74,7 @@ impl PlannedSource for MongoSource {
         let offset = Offset::read(position)?.unwrap_or_default();
         let mut run = self.run();
         run.monitor = Arc::default();
-        Ok(Box::new(Reader::new(self.settings.clone(), offset, run.job.clone(), run.monitor.clone())))
+        Ok(reader::open(self.settings.clone(), offset, &run.job, run.monitor.clone()))
     }
 }
 

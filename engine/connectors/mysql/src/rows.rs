@@ -11,8 +11,8 @@ use chrono::{DateTime, Offset, TimeZone};
 use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Result};
-use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{Rejected, SourceBatch};
+use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, TextRules, flaw};
 use tiderace_connect::format::rejected;
 use tiderace_connect::format::scalar::{as_text, parse_timestamp};
@@ -20,8 +20,6 @@ use tiderace_connect::format::scalar::{as_text, parse_timestamp};
 use crate::charset::Charset;
 use crate::options::{Origin, Settings};
 
-/// The split of all rows.
-pub const ROWS: SplitId = SplitId(0);
 /// A batch ends at this many rows, or bytes of input.
 const BATCH_ROWS_MAX: usize = 4096;
 pub const BATCH_BYTES_MAX: usize = 8 << 20;

@@ -10,14 +10,12 @@ use tiderace_connect::connect::{
     AnySource, CheckpointListener, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource, Position, Resumable,
     SourceCapabilities, SourceReader, SourceRef, TableSpec,
 };
+use tiderace_connect::connection::capture::{CaptureReader, DELIVERIES_MAX};
 
 use crate::capture::{Capture, Table};
 use crate::offset::{LogOffset, TableOffset};
 use crate::options::{Settings, Start};
-use crate::reader::{Reader, Session};
-
-/// Deliveries between the capture's thread and a reader. Each of the two holds one more.
-const DELIVERIES_MAX: usize = 1;
+use crate::reader::{Member, Session};
 
 pub fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     Ok(Arc::new(MysqlSource { settings: Arc::new(Settings::read(table)?), member: OnceLock::new() }))
@@ -89,7 +87,7 @@ impl PlannedSource for MysqlSource {
 
     fn status(&self) -> ConnectorStatus {
         let (group, place) = self.member();
-        let waits_for = (*place == 0).then(|| lock(&group.run).session.monitor.waits_for()).flatten();
+        let waits_for = (*place == 0).then(|| lock(&group.run).session.monitor.waiting.get()).flatten();
         ConnectorStatus { waits_for, ..ConnectorStatus::default() }
     }
 
@@ -120,8 +118,8 @@ impl PlannedSource for MysqlSource {
         }
 
         let awaits_start = (self.settings.start == Start::Latest && run.job.checkpoints.is_some()).then(|| run.job.clone());
-        let session = run.session.clone();
-        Ok(Box::new(Reader { session, deliveries, capture, awaits_start, entries, has_splits: false, holds_watermark: true }))
+        let member = Member { session: run.session.clone(), capture };
+        Ok(Box::new(CaptureReader::new(member, deliveries, entries).awaiting_start(awaits_start).in_lockstep(true)))
     }
 }
 

@@ -8,8 +8,9 @@ use bytes::BytesMut;
 pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
 use postgres_protocol::message::frontend;
 use smallvec::SmallVec;
+use tiderace_connect::connection::Waiting;
 
-use crate::fault::{Fault, PgResult, Stop, TICK, Waiting};
+use crate::fault::{Fault, PgResult, Stop, TICK};
 use crate::login::{self, Login, Stream};
 use crate::message::{Body, Cell};
 use crate::server::{Preference, Server, schema_list};

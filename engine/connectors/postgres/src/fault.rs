@@ -1,16 +1,14 @@
 //! Server communication errors, classified by whether a retry may help.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_connect::connect::ConnectorStatus;
+use tiderace_connect::connection::{self, Cancelled, Classify, Outage, backoff};
 
 use crate::server::Server;
 
 pub const NO_IAM_LOGIN: &str = "Amazon RDS's IAM login is not supported: use a role with a password and without rds_iam";
-/// The initial and maximum retry backoff.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// How often a waiting thread checks for cancellation.
 pub const TICK: Duration = Duration::from_millis(20);
 
@@ -29,6 +27,12 @@ pub enum Fault {
     Job(Diagnostic),
     /// See [`Stop`].
     Stopped,
+}
+
+impl Classify for Fault {
+    fn outage(&self) -> Option<Outage<'_>> {
+        if let Self::Unavailable(why) = self { Some(Outage::new(why)) } else { None }
+    }
 }
 
 impl From<Diagnostic> for Fault {
@@ -118,34 +122,7 @@ impl Fault {
 
 /// Waits before attempt number `failures + 1`.
 pub fn pause(failures: u32, stop: &Stop) -> PgResult<()> {
-    let until = Instant::now() + (PAUSES.0 * (1 << failures.min(8))).min(PAUSES.1);
-    while !stop() {
-        if Instant::now() >= until {
-            return Ok(());
-        }
-        std::thread::sleep(TICK);
-    }
-    Err(Fault::Stopped)
-}
-
-/// What a source or sink waits for, for the job's status.
-#[derive(Clone, Debug, Default)]
-pub struct Waiting(Arc<Mutex<Option<String>>>);
-
-impl Waiting {
-    pub fn set(&self, what: Option<String>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(what) = what.as_ref().filter(|_| what != *known) {
-            tracing::warn!("waiting for {what}");
-        }
-        *known = what;
-    }
-
-    pub fn status(&self) -> ConnectorStatus {
-        let mut status = ConnectorStatus::default();
-        status.waits_for.clone_from(&self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        status
-    }
+    connection::pause(backoff(failures.into()), &**stop).map_err(|Cancelled| Fault::Stopped)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use postgres_protocol::message::frontend;
-use tiderace_connect::socket::BatchingSocket;
+use tiderace_connect::connection::BatchingSocket;
 
 use crate::fault::{Fault, PgResult, TICK};
 use crate::message::Body;

@@ -2,8 +2,9 @@
 
 mod lines;
 
-use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Connectors;
+
+use crate::worker_connectors::sink_suite::{self, Target};
 
 #[test]
 fn the_guide_shows_the_compiled_text() {
@@ -11,16 +12,31 @@ fn the_guide_shows_the_compiled_text() {
     assert!(include_str!("../../../../docs/contributing/connector.md").contains(block), "copy lines.rs into the guide");
 }
 
-#[test]
-fn the_example_writes_its_rows() {
-    let folder = tempfile::tempdir().unwrap();
-    let sql = format!(
-        "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'lines', 'prefix' = '{}/out', 'format' = 'json');
-         INSERT INTO numbers VALUES (1), (2);",
-        folder.path().display()
-    );
+struct Files(tempfile::TempDir);
 
-    let builder = Pipeline::builder(&sql).cores(1).connectors(lines::register(Connectors::default()));
-    builder.checkpoints(folder.path().join("checkpoints")).start().unwrap().finish().unwrap();
-    assert_eq!(std::fs::read_to_string(folder.path().join("out-0")).unwrap(), "{\"n\":1}\n{\"n\":2}\n");
+impl Target for Files {
+    const TAKES_UPDATES: bool = false;
+    const CAN_RESYNC: bool = false;
+
+    fn connectors(&self) -> Connectors {
+        lines::register(Connectors::default())
+    }
+
+    fn create(&self, name: &str) -> String {
+        format!("connector = 'lines', format = 'csv', path = '{}'", self.0.path().join(name).display())
+    }
+
+    fn values(&self, name: &str) -> Vec<i64> {
+        let text = std::fs::read_to_string(self.0.path().join(name)).unwrap();
+        text.lines().map(|line| line.split_once(',').unwrap().1.parse().unwrap()).collect()
+    }
+
+    fn lose_commits(&self, name: &str) {
+        std::fs::remove_file(self.0.path().join(format!("{name}.commits"))).unwrap();
+    }
+}
+
+#[test]
+fn the_example_follows_the_rule() {
+    sink_suite::check(&Files(tempfile::tempdir().unwrap()));
 }

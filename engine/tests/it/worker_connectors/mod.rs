@@ -1,6 +1,7 @@
 //! Generators and files on several workers.
 
 pub mod group;
+pub mod sink_suite;
 
 use std::fs;
 use std::path::Path;
@@ -179,4 +180,35 @@ fn only_success_files_are_refused() {
     assert_eq!(check("WITH ('connector' = 'print')"), Ok(()));
     assert_eq!(check("WITH ('connector' = 'blackhole')"), Ok(()));
     assert_eq!(check(&format!("{files}, 'sink.partition-commit.policy.kind' = 'success-file')")), Err(Code::NeedsOneWorker));
+}
+
+/// Folders of part files.
+struct Folders(tempfile::TempDir);
+
+impl sink_suite::Target for Folders {
+    const TAKES_UPDATES: bool = false;
+
+    fn connectors(&self) -> Connectors {
+        Connectors::default()
+    }
+
+    fn create(&self, name: &str) -> String {
+        format!("connector = 'filesystem', format = 'csv', path = '{}'", self.0.path().join(name).display())
+    }
+
+    fn values(&self, name: &str) -> Vec<i64> {
+        lines(&self.0.path().join(name)).iter().map(|line| line.split_once(',').unwrap().1.parse().unwrap()).collect()
+    }
+
+    fn lose_commits(&self, name: &str) {
+        fs::remove_dir_all(self.0.path().join(name)).unwrap();
+    }
+}
+
+/// The files' names are the only record, and readers may move files away. So the sink knows of no loss, and locks nothing.
+#[test]
+fn the_file_sink_follows_the_rule_at_its_start() {
+    let folders = Folders(tempfile::tempdir().unwrap());
+    sink_suite::an_old_copy_is_refused(&folders);
+    sink_suite::a_new_target_gets_later_rows(&folders);
 }

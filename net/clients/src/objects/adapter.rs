@@ -137,7 +137,8 @@ pub(super) async fn delete_each(http: &HttpClient, paths: Vec<Path>, requests: V
     let delete = |(path, request)| async move {
         let response = http.execute(request).await.map_err(other)?;
         let is_gone = response.status().is_success() || response.status() == StatusCode::NOT_FOUND;
-        if is_gone { Ok(path) } else { Err(refusal(response.status(), None)) }
+        let code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
+        if is_gone { Ok(path) } else { Err(refusal(response.status(), code)) }
     };
     stream::iter(paths.into_iter().zip(requests)).map(delete).buffered(DELETES_IN_FLIGHT_MAX).collect().await
 }

@@ -19,7 +19,7 @@ const TRANSIENT_CODES: &[&str] = &[
 ];
 /// Azure sends these with status 409, which otherwise passes.
 const PERMANENT_CONFLICTS: &[&str] =
-    &["BlobArchived", "BlobImmutableDueToLegalHold", "BlobImmutableDueToPolicy", "InvalidBlobType"];
+    &["BlobArchived", "BlobImmutableDueToLegalHold", "BlobImmutableDueToPolicy", "InvalidBlobType", "SnapshotsPresent"];
 /// Starts the error codes of Microsoft Entra ID.
 const ENTRA: &str = "AADSTS";
 /// Stands for an error code where the metadata server refuses a token.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::aws::AwsCredentialProvider;
@@ -11,13 +11,12 @@ use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBui
 use object_store::{ClientOptions, CredentialProvider, Result, StaticCredentialProvider};
 use reqwest::Method;
 use reqwest::header::{ACCEPT_ENCODING, HeaderValue, RANGE};
-use serde_json::Value;
-use tokio::sync::Mutex;
 
 use super::connector::{self, Connector};
 use super::failure::{NO_TOKEN, other, refusal};
 use super::{Service, Setup, SetupError, Store};
 use crate::http;
+use crate::oauth::{Failure, Tokens};
 
 /// The option for another server.
 pub const ENDPOINT: &str = "gcs.service.host";
@@ -29,7 +28,6 @@ pub const TOKEN: &str = "gcs.oauth2.token";
 pub const ANONYMOUS: &str = "gcs.no-auth";
 
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
-const TOKEN_BYTES_MAX: usize = 64 << 10;
 
 /// The client of a bucket. Sends no request.
 pub fn connect(bucket: &str, setup: &Setup) -> Result<Arc<dyn Store>, SetupError> {
@@ -59,7 +57,7 @@ fn with_login(builder: Builder, setup: &Setup) -> Result<Builder, SetupError> {
     } else if let Some(path) = setup.variable("GOOGLE_APPLICATION_CREDENTIALS") {
         builder.with_application_credentials(path)
     } else if let Some(url) = setup.url("GCE_METADATA_HOST", "http")? {
-        builder.with_credentials(Arc::new(MetadataServer { url, token: Mutex::default() }))
+        builder.with_credentials(Arc::new(MetadataServer { url, tokens: Tokens::default() }))
     } else if setup.variable(Service::Gcs.endpoint_names().1).is_some() {
         anonymous(builder)
     } else {
@@ -96,30 +94,7 @@ impl HttpService for AsStored<HttpClient> {
 /// The identity of a GKE pod or a VM. The library's provider would ask a fixed address whenever the named server fails.
 struct MetadataServer {
     url: String,
-    /// With the time when it is renewed: after half of its life.
-    token: Mutex<Option<(Arc<GcpCredential>, Instant)>>,
-}
-
-impl MetadataServer {
-    async fn fetch(&self) -> Result<(Arc<GcpCredential>, Instant)> {
-        let unreachable = |error| {
-            let reason = std::io::Error::other(format!("no answer from the metadata server: {}", http::cause(error)));
-            other(HttpError::new(HttpErrorKind::Request, reason))
-        };
-        let client = http::builder(TOKEN_TIMEOUT).no_proxy().build().map_err(other)?;
-        let request = client.get(format!("{}/computeMetadata/v1/instance/service-accounts/default/token", self.url));
-        let mut response = request.header("Metadata-Flavor", "Google").send().await.map_err(unreachable)?;
-        if !response.status().is_success() {
-            return Err(refusal(response.status(), Some(NO_TOKEN)));
-        }
-
-        let body = http::read_body(&mut response, TOKEN_BYTES_MAX).await.map_err(unreachable)?;
-        let answer: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
-        let token = answer["access_token"].as_str().map(|token| Arc::new(GcpCredential { bearer: token.to_owned() }));
-        let renewal =
-            answer["expires_in"].as_u64().and_then(|life_s| Instant::now().checked_add(Duration::from_secs(life_s / 2)));
-        token.zip(renewal).ok_or_else(|| other("the metadata server's answer is not a token"))
-    }
+    tokens: Tokens,
 }
 
 #[async_trait]
@@ -127,10 +102,22 @@ impl CredentialProvider for MetadataServer {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> Result<Arc<GcpCredential>> {
-        let mut current = self.token.lock().await;
-        match &*current {
-            Some((token, renewal)) if Instant::now() < *renewal => Ok(token.clone()),
-            _ => Ok(current.insert(self.fetch().await?).0.clone()),
+        let request = || {
+            let client = http::builder(TOKEN_TIMEOUT).no_proxy().build()?;
+            let url = format!("{}/computeMetadata/v1/instance/service-accounts/default/token", self.url);
+            Ok(client.get(url).header("Metadata-Flavor", "Google"))
+        };
+
+        match self.tokens.get(request).await {
+            Ok(bearer) => Ok(Arc::new(GcpCredential { bearer })),
+            Err(Failure::Unreachable(why)) => {
+                let reason = std::io::Error::other(format!("no answer from the metadata server: {why}"));
+                Err(other(HttpError::new(HttpErrorKind::Request, reason)))
+            }
+            Err(Failure::Answered(answer)) if answer.status.is_success() => {
+                Err(other("the metadata server's answer is not a token"))
+            }
+            Err(Failure::Answered(answer)) => Err(refusal(answer.status, Some(NO_TOKEN))),
         }
     }
 }

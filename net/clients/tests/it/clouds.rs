@@ -5,9 +5,11 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use object_store::{ObjectStoreExt as _, RetryConfig};
 use serde_json::json;
+use tiderace_clients::oauth::{self, Tokens};
 use tiderace_clients::objects::s3::{ALLOW_HTTP, Builder, Key};
 use tiderace_clients::objects::{Failure, Kind, Setup, SetupError, Store, azure, gcs};
 
@@ -36,8 +38,10 @@ impl Mock {
                 let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 socket.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
                 sender.send(request).unwrap();
+                let code = body.strip_prefix("x-ms-error-code: ").map(|_| format!("{body}\r\n")).unwrap_or_default();
+                let length = body.len();
                 let response =
-                    format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                    format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{code}content-length: {length}\r\n\r\n{body}");
                 socket.get_mut().write_all(response.as_bytes()).unwrap();
             }
         });
@@ -159,4 +163,30 @@ async fn cloud_storage_is_asked_not_to_decompress_an_object() {
     setup.options.insert(gcs::TOKEN, "token".to_owned());
     gcs::connect("box", &setup).unwrap().get_range(&"a.gz".into(), 0..9).await.unwrap_err();
     assert!(mock.requests.recv().unwrap().contains("accept-encoding: gzip"));
+}
+
+#[tokio::test]
+async fn a_delete_that_azure_refuses_for_good_is_no_outage() {
+    let mock = Mock::answering(&[(409, "x-ms-error-code: SnapshotsPresent"), (409, "x-ms-error-code: PendingCopyOperation")]);
+    let store = azure::connect(CONTAINER, &mock.setup(&[("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")])).unwrap();
+    for (kind, code) in [(Kind::Other, "SnapshotsPresent"), (Kind::Transient, "PendingCopyOperation")] {
+        let refused = Failure::from(&store.delete(&"a".into()).await.unwrap_err());
+        assert_eq!((refused.kind, refused.code.as_deref()), (kind, Some(code)));
+    }
+}
+
+#[tokio::test]
+async fn a_lifetime_may_be_a_string_and_only_the_current_token_can_be_rejected() {
+    const AS_TEXT: (u16, &str) = (200, r#"{"access_token": "first", "expires_in": "0"}"#);
+
+    let mock = Mock::answering(&[AS_TEXT, LASTING, (503, "")]);
+    let client = tiderace_clients::http::builder(Duration::from_secs(60)).no_proxy().build().unwrap();
+    let tokens = Tokens::default();
+    let get = async || tokens.get(|| Ok(client.post(&mock.url))).await;
+    assert_eq!([get().await.unwrap(), get().await.unwrap()], ["first", "second"]);
+
+    tokens.reject("first");
+    assert_eq!(get().await.unwrap(), "second");
+    tokens.reject("second");
+    assert!(matches!(get().await, Err(oauth::Failure::Answered(answer)) if answer.is_transient()));
 }

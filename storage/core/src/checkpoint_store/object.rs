@@ -23,6 +23,8 @@ use crate::device::FileName;
 const CONFLICTS_MAX: u32 = 10;
 /// The pause after the first conflict; it grows with each.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
+/// Cloud Storage allows one change of an object in this time.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The client retries only briefly and silently. Callers wait out longer failures, and can say so.
 const CLIENT_RETRIES_MAX: usize = 3;
 const CLIENT_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -150,7 +152,7 @@ impl ObjectCheckpointStore {
         self.create(&probe, Bytes::from_static(b"first")).await?;
 
         let second = self.create(&probe, Bytes::from_static(b"second")).await;
-        let removed = self.remove(&probe).await;
+        let removed = self.remove_probe(&probe).await;
         match second {
             Err(CheckpointStoreError::Exists { .. }) => removed,
             Err(error) => Err(error),
@@ -159,6 +161,21 @@ impl ObjectCheckpointStore {
                 because: "the service ignores If-None-Match, so two processes could commit the same checkpoint".to_owned(),
             }),
         }
+    }
+
+    /// Cloud Storage may refuse a second change of an object within a second. A probe that stays does no harm, while a new one would
+    /// meet the same limit.
+    async fn remove_probe(&self, probe: &FileName) -> Result<(), CheckpointStoreError> {
+        let is_transient =
+            |removed: &Result<(), _>| matches!(removed, Err(CheckpointStoreError::Failed { is_transient: true, .. }));
+        let removed = self.remove(probe).await;
+        if !is_transient(&removed) {
+            return removed;
+        }
+
+        self.spawn(async { tokio::time::sleep(CHANGE_INTERVAL).await }).await?;
+        let removed = self.remove(probe).await;
+        if is_transient(&removed) { Ok(()) } else { removed }
     }
 
     /// Removes files, up to a thousand with one request. Missing ones are ignored.

@@ -28,6 +28,11 @@ pub fn escape(value: &str) -> String {
     out
 }
 
+/// Also escapes a final dot, which Azure forbids in names.
+pub(super) fn escape_for_azure(value: &str) -> String {
+    value.strip_suffix('.').map_or_else(|| escape(value), |rest| format!("{}%2E", escape(rest)))
+}
+
 /// Also escapes a leading dot, which would hide the folder.
 pub(super) fn escape_column(name: &str) -> String {
     name.strip_prefix('.').map_or_else(|| escape(name), |rest| format!("%2E{}", escape(rest)))

@@ -170,3 +170,26 @@ fn upserts_notice_lost_rows_and_old_checkpoints() {
 
     assert_eq!(server.sql("SELECT k, v FROM test.o FINAL"), "1|5");
 }
+
+#[test]
+fn a_delete_keeps_its_values_only_if_the_table_refuses_defaults() {
+    let server = ClickHouse::start();
+    for (table, rule, deleted) in [
+        ("plain", "", "0"),
+        ("computed", "share Int64 MATERIALIZED intDiv(100, v),", "5"),
+        ("checked", "CONSTRAINT positive CHECK v > 0,", "5"),
+    ] {
+        server.sql(&format!("CREATE TABLE test.{table} (k Int32, v Int64, {rule} {UPSERTS} ORDER BY k"));
+        let sql = format!(
+            "{INPUT} CREATE TABLE o (k INT PRIMARY KEY NOT ENFORCED, v BIGINT) WITH ({});
+             INSERT INTO o SELECT k, sum(v) FROM t GROUP BY k HAVING sum(v) <> 0;",
+            server.options(table)
+        );
+
+        let folder = tempfile::tempdir().unwrap();
+        resume_with(&sql, folder.path(), &[(1, 5), (2, 6)]).unwrap();
+        resume_with(&sql, folder.path(), &[(1, -5)]).unwrap();
+        assert_eq!(server.sql(&format!("SELECT k, v FROM test.{table} FINAL")), "2|6");
+        assert_eq!(server.sql(&format!("SELECT v FROM test.{table} WHERE deleted = 1")), deleted);
+    }
+}

@@ -2,9 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod commits;
+mod exactly_once;
 #[path = "../../../http/tests/it/job.rs"]
 mod job;
 mod server;
+#[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 mod tables;
 
 use tiderace_clickhouse::register;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_lake::store;
 use tiderace_lake::table::Outcome;
 use uuid::Uuid;
 
@@ -33,18 +32,12 @@ impl Log {
         Ok(if is_ours { Outcome::Committed } else { Outcome::Unconfirmed })
     }
 
-    /// Some S3 services ignore `If-None-Match`. There, two writers would overwrite each other's commits.
     pub fn check_conditional_writes(&self) -> Result<()> {
-        if store::is_local(&self.root) || self.has_conditional_writes.get().is_some() {
+        if self.has_conditional_writes.get().is_some() {
             return Ok(());
         }
 
-        let probe = format!("{}/_tiderace-probe-{}", self.root, Uuid::new_v4());
-        self.store.put_if_absent(&probe, &Bytes::from_static(b"first"))?;
-
-        let overwrites = self.store.put_if_absent(&probe, &Bytes::from_static(b"second"))?;
-        self.store.delete(&probe)?;
-        if overwrites {
+        if !self.store.has_conditional_writes(&format!("{}/_tiderace-probe-", self.root))? {
             let message = format!("cannot write {self}: the object store ignores conditional writes, so commits could be lost");
             return Err(Diagnostic::new(Code::TableUnsupported, message)
                 .hint("use a store that supports 'If-None-Match' on PUT, and check that no proxy removes this header"));

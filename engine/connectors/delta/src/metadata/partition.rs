@@ -7,6 +7,7 @@ use delta_kernel::KernelResult;
 use delta_kernel::engine::arrow_conversion::scalar::extract_primitive_scalar;
 use delta_kernel::partition::serialization::serialize_partition_value;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_lake::store::without_final_dot;
 use tiderace_lake::table::{Partition, Partitioner};
 
 use super::schema::{delta_type, physical_name};
@@ -105,7 +106,8 @@ fn folder_name(column: &str, value: &str, bytes_max: usize) -> String {
     // Escaping makes up to three bytes of one.
     let part = |text: &str| escape_name(&text[..text.floor_char_boundary(bytes_max / 6)]);
     let whole = format!("{}={}", escape_name(column), escape_name(value));
-    if whole.len() <= bytes_max { whole } else { format!("{}={}", part(column), part(value)) }
+    let name = if whole.len() <= bytes_max { whole } else { format!("{}={}", part(column), part(value)) };
+    without_final_dot(name)
 }
 
 fn format(values: &dyn Array, row: usize) -> KernelResult<Option<String>> {

@@ -11,11 +11,10 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_clients::Runtime;
 use tiderace_clients::http::{cause, read_body};
 use tiderace_connect::connect::{JobRun, Options, Secrets};
+use tiderace_connect::connection::{Classify, Outage, TICK};
 
 pub use tls::Tls;
 
-/// How often a waiting thread checks for cancellation.
-const TICK: Duration = Duration::from_millis(50);
 pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const EXCERPT_CHARS_MAX: usize = 400;
 /// The longest pause before a retry, whatever the server asks for.
@@ -33,6 +32,12 @@ pub enum Fault {
     Unavailable(String, Duration),
     /// Trying again won't help.
     Failed(Diagnostic),
+}
+
+impl Classify for Fault {
+    fn outage(&self) -> Option<Outage<'_>> {
+        if let Self::Unavailable(why, pause_min) = self { Some(Outage { why, pause_min: *pause_min }) } else { None }
+    }
 }
 
 impl From<Diagnostic> for Fault {

@@ -1,5 +1,6 @@
 //! The sink. Writers make whole requests, which wait in the outbox with their idempotency keys.
 
+mod halves;
 mod message;
 mod sender;
 mod settings;
@@ -72,8 +73,9 @@ impl PlannedSink for HttpSink {
     }
 
     fn status(&self) -> ConnectorStatus {
-        let counts = vec![("excluded_status", self.settings.dropped_rows.load(Ordering::Relaxed))];
-        ConnectorStatus { counts, ..self.settings.progress.status() }
+        let Settings { dropped_rows, refused_rows, progress, .. } = &*self.settings;
+        let counts = [("excluded_status", dropped_rows), ("refused", refused_rows)];
+        ConnectorStatus { counts: counts.map(|(cause, rows)| (cause, rows.load(Ordering::Relaxed))).into(), ..progress.status() }
     }
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {

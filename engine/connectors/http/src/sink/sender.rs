@@ -1,20 +1,21 @@
 //! Sends messages until the server has confirmed each: concurrently, but those of one lane in order.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use reqwest::Client;
+use reqwest::{Client, StatusCode};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::JobRun;
 use tiderace_connect::connect::outbox::Outbox;
 use tokio::sync::Semaphore;
 
+use super::halves::halves;
 use super::message::Message;
 use super::settings::Settings;
-use crate::client::block_on;
+use crate::client::{Reply, block_on};
 use crate::delivery::open_outbox;
 use crate::endpoint::{Outcome, Request};
 use crate::options::DROP_CODES;
@@ -85,43 +86,77 @@ impl Sender {
     }
 
     async fn send_lane(self: Arc<Self>, lane: Vec<Message>) -> Result<()> {
-        for message in lane {
-            self.send(message).await?;
+        let Settings { progress, dropped_rows, .. } = &*self.settings;
+        let mut unsent = VecDeque::from(lane);
+        while let Some(message) = unsent.pop_front() {
+            match self.send(&message).await? {
+                Outcome::Accepted(_) => {}
+                Outcome::Ignored => _ = dropped_rows.fetch_add(message.rows, Ordering::Relaxed),
+                Outcome::Refused(reply) => {
+                    if let Some([first, second]) = self.may_split(&reply).then(|| halves(&message)).flatten() {
+                        unsent.push_front(second);
+                        unsent.push_front(first);
+                        continue;
+                    }
+                    self.skip_refused(&message, &reply)?;
+                }
+            }
+            progress.note_sent(message.rows);
         }
         Ok(())
     }
 
-    async fn send(&self, message: Message) -> Result<()> {
-        let Settings { endpoint, progress, dropped_rows, .. } = &*self.settings;
-        let mut request = self.request_of(&message)?;
-        request.body = message.body;
+    /// Repeats the request until it has an outcome.
+    async fn send(&self, message: &Message) -> Result<Outcome> {
+        let Settings { endpoint, progress, .. } = &*self.settings;
+        let mut request = self.request_of(message)?;
+        request.body = message.body.clone();
 
         let _permit = self.permits.acquire().await;
         let mut retries = 0;
-        let outcome = loop {
+        loop {
             while let Some(pause) = endpoint.pause() {
                 tokio::time::sleep(pause).await;
             }
             match endpoint.send(&self.client, &request).await {
-                Ok(outcome) => break outcome,
+                Ok(outcome) => return Ok(outcome),
                 Err(fault) => tokio::time::sleep(progress.pause_after(fault, retries)?).await,
             }
             retries += 1;
+        }
+    }
+
+    /// A receiver may have kept the rows before an invalid one, and would get them again under other keys. So that takes the
+    /// user's consent, while it has read nothing of a body that is too large.
+    fn may_split(&self, reply: &Reply) -> bool {
+        reply.status == StatusCode::PAYLOAD_TOO_LARGE || self.settings.skips_refused && is_about_rows(reply)
+    }
+
+    /// Fails unless the message is a row that the table lets go.
+    fn skip_refused(&self, message: &Message, reply: &Reply) -> Result<()> {
+        let Settings { endpoint, skips_refused, refused_rows, .. } = &*self.settings;
+        let is_row = is_about_rows(reply) && (message.rows == 1 || !skips_refused);
+        let way_on = if is_row {
+            "'on_error' = 'skip' on the sink drops the rows that it refuses instead".to_owned()
+        } else {
+            format!("'{DROP_CODES}' drops such requests instead")
         };
 
-        match outcome {
-            Outcome::Accepted(_) => {}
-            Outcome::Ignored => _ = dropped_rows.fetch_add(message.rows, Ordering::Relaxed),
-            Outcome::Refused(reply) => {
-                let hint =
-                    format!("correct the server or the table's options, and resume; '{DROP_CODES}' drops such requests instead");
-                return Err(endpoint.refusal("a request", &reply, &hint));
-            }
+        let error =
+            endpoint.refusal("a request", reply, &format!("correct the server or the table's options, and resume; {way_on}"));
+        if !(is_row && *skips_refused) {
+            return Err(error);
         }
-
-        progress.note_sent(message.rows);
+        if refused_rows.fetch_add(1, Ordering::Relaxed) == 0 {
+            tracing::warn!(code = %error.code, "{}; this row is skipped, and later ones are only counted", error.message);
+        }
         Ok(())
     }
+}
+
+/// Other statuses are about the address or the login, and would refuse any row.
+fn is_about_rows(reply: &Reply) -> bool {
+    [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY].contains(&reply.status)
 }
 
 fn decode(record: &[u8]) -> Result<Message> {

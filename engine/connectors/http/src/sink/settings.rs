@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use arrow::datatypes::{DataType, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::jdbc::check_refused;
+use tiderace_connect::connect::table_options::ON_ERROR;
 use tiderace_connect::connect::{Options, TableSpec, parse_bytes};
 use tiderace_connect::format::records::{Encoders, RecordTable};
 use tiderace_connect::format::scalar::TimestampStandard;
@@ -21,7 +22,7 @@ use crate::template::Template;
 
 pub(super) const BODY_BYTES_MAX: usize = 32 << 20;
 const ROWS_MAX: usize = 1_000_000;
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 pub(super) struct Settings {
     pub(super) schema: SchemaRef,
@@ -39,8 +40,11 @@ pub(super) struct Settings {
     pub(super) is_changelog: bool,
     pub(super) is_fenced: bool,
     pub(super) waits_for_checkpoint: bool,
+    /// The table's own `on_error` is `skip`.
+    pub(super) skips_refused: bool,
     pub(super) progress: Progress,
     pub(super) dropped_rows: AtomicU64,
+    pub(super) refused_rows: AtomicU64,
 }
 
 #[derive(Clone, Copy)]
@@ -113,8 +117,10 @@ impl Settings {
             is_changelog,
             is_fenced: is_changelog && options.bool(FENCING)?.unwrap_or(true),
             waits_for_checkpoint,
+            skips_refused: options.text(ON_ERROR).is_some_and(|policy| policy.trim().eq_ignore_ascii_case("skip")),
             progress: Progress::new(endpoint.origin.clone(), options.integer(RETRIES)?),
             dropped_rows: AtomicU64::new(0),
+            refused_rows: AtomicU64::new(0),
             endpoint,
         })
     }

@@ -206,3 +206,60 @@ fn an_older_checkpoint_does_not_take_later_versions_for_sent() {
     open(0).note_sent(9, &[]).unwrap();
     assert_eq!([9, 7, 9].map(|version| open(version).sent().unwrap()), [9, 7, 7]);
 }
+
+#[test]
+fn a_batch_that_is_too_large_is_halved_with_the_same_keys_in_each_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let status = Arc::new(AtomicU16::new(403));
+    let current = status.clone();
+    let server = Server::start(move |request| match request.json().as_array().unwrap()[..] {
+        [_, _, _, ..] => reply(413, ""),
+        [.., ref last] if last["id"] == 7 => reply(current.load(Ordering::SeqCst), ""),
+        _ => reply(200, ""),
+    });
+
+    let sql = copy(&server, "").replace("id INT,", "id INT PRIMARY KEY NOT ENFORCED,");
+    assert_fails(resume_with(&sql, folder.path(), &Vec::from_iter((0..8).map(|id| (id, 1)))), "TR-3350", "403");
+    status.store(200, Ordering::SeqCst);
+    resume_with(&sql, folder.path(), &[]).unwrap();
+
+    let batches = server.distinct().into_iter().map(|request| request.json().as_array().unwrap().clone());
+    let mut ids = Vec::from_iter(batches.filter(|rows| rows.len() <= 2).flatten().map(|row| row["id"].as_i64().unwrap()));
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(0..8));
+}
+
+#[test]
+fn refused_rows_are_skipped_one_by_one_and_a_wrong_login_skips_none() {
+    let sql = |server: &Server, options: &str| {
+        format!(
+            "CREATE TABLE o (v STRING) WITH (connector = 'http', url = '{}', 'sink.requests.max-inflight' = '1', {options});
+             INSERT INTO o VALUES ('a,]'), ('bad'), ('b\"\n'), ('c'), ('bad');",
+            server.url
+        )
+    };
+
+    for (format, accepted) in [("json", r#"[{"v":"a,]"}]|[{"v":"b\"\n"}]|[{"v":"c"}]"#), ("csv", "\"a,]\"\n|\"b\"\"\n\"\n|c\n")] {
+        let server = Server::start(|request| if request.body.contains("bad") { reply(422, "v is bad") } else { reply(200, "") });
+        assert_fails(run(&sql(&server, &format!("format = '{format}'"))), "v is bad", "'on_error' = 'skip'");
+        assert_eq!(server.requests().len(), 1);
+
+        run(&sql(&server, &format!("format = '{format}', on_error = 'skip'"))).unwrap();
+        let bodies =
+            Vec::from_iter(server.requests().into_iter().map(|request| request.body).filter(|body| !body.contains("bad")));
+        assert_eq!(bodies.join("|"), accepted);
+    }
+
+    let server = Server::start(|_| reply(401, ""));
+    assert_fails(run(&sql(&server, "format = 'json', on_error = 'skip'")), "TR-3350", "401");
+}
+
+#[test]
+fn the_status_quotes_a_conflict() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(|_| reply(409, "alert 1 exists already"));
+    let job = resume(&copy(&server, ""), folder.path()).unwrap();
+    add(&job, [(1, 1)]);
+    await_status(&job, "409 Conflict: alert 1 exists already");
+    crash(job);
+}

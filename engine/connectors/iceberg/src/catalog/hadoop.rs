@@ -3,11 +3,10 @@
 use std::fs;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use bytes::Bytes;
 use iceberg::{TableRequirement, TableUpdate};
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::sync::lock;
-use tiderace_lake::store::{Access, Entry, Store, is_local};
+use tiderace_lake::store::{Access, Entry, Store};
 use tiderace_lake::table::Outcome;
 
 use super::files::{self, SUFFIX, log_previous, parse};
@@ -106,14 +105,9 @@ impl Hadoop {
         })
     }
 
-    /// Some S3 services ignore the condition, so two writers would overwrite each other's commits.
     fn check_conditional_writes(&self) -> Result<()> {
-        if !is_local(&self.root) && self.has_conditional_writes.get().is_none() {
-            let probe = self.location(&format!(".probe-{}", uuid::Uuid::new_v4()));
-            self.store.put(&probe, &Bytes::from("1"))?;
-            let is_overwritten = self.store.put_if_absent(&probe, &Bytes::from("2"))?;
-            self.store.delete(&probe)?;
-            if is_overwritten {
+        if self.has_conditional_writes.get().is_none() {
+            if !self.store.has_conditional_writes(&self.location(".probe-"))? {
                 return Err(unsupported("an S3 service without conditional writes").hint("use 'catalog-type' = 'rest'"));
             }
             self.has_conditional_writes.get_or_init(|| ());

@@ -7,6 +7,7 @@ use arrow::util::display::array_value_to_string;
 use iceberg::spec::{PartitionField, PartitionSpec, PartitionSpecRef, Schema, SchemaRef, StructType, Transform, Type};
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Diagnostic, Result};
+use tiderace_lake::store::without_final_dot;
 use tiderace_lake::table::{Partition, Partitioner, Value};
 
 use super::{transform, value};
@@ -70,7 +71,7 @@ impl Partitioner for SpecPartitioner {
                 }
                 _ => array_value_to_string(column, row).ok(),
             };
-            folders.push(format!("{}={}", label(&field.name), label(&shown.unwrap_or_default())));
+            folders.push(without_final_dot(format!("{}={}", label(&field.name), label(&shown.unwrap_or_default()))));
             tuple.values.push(value);
         }
 

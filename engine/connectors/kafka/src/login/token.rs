@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 use tiderace_clients::http;
+use tiderace_clients::oauth::{Failure, Grant};
 
 use super::aws::Signer;
 use super::jaas::Jaas;
@@ -74,10 +75,13 @@ impl Tokens {
             Self::Endpoint { url, id, secret, scope } => {
                 let mut form = vec![("grant_type", "client_credentials")];
                 form.extend(scope.as_deref().map(|scope| ("scope", scope)));
-                let answer = send(|client| client.post(url).form(&form).basic_auth(id, Some(secret)))?;
-                let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-                let token = answer["access_token"].as_str().ok_or("the token endpoint's response has no access_token")?;
-                (token.to_owned(), answer["expires_in"].as_i64())
+                let client = http::builder(REQUEST_TIMEOUT).build().map_err(http::cause)?;
+                let granted = block_on(Grant::request(client.post(url).form(&form).basic_auth(id, Some(secret))))?;
+                let Grant { token, lifetime } = granted.map_err(|failure| match failure {
+                    Failure::Unreachable(why) => format!("the token request failed: {why}"),
+                    Failure::Answered(answer) => format!("the token endpoint issued no access_token: status {}", answer.status),
+                })?;
+                (token, Some(lifetime.as_secs() as i64))
             }
         };
 

@@ -34,6 +34,7 @@ use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TIMESTAMP_HINT, TOO
 use super::stamps::Stamps;
 use super::witness::{Blocker, Ends, Fate, Isolation, Witness};
 use crate::client::{REQUEST, RETRY, at_start};
+use crate::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage};
 use crate::connect::outbox::Outbox;
 use crate::connect::{SinkCapabilities, WriteStamp};
 use crate::error::{Code, Diagnostic, Result};
@@ -382,53 +383,63 @@ impl Committer {
 
     /// The marker before the first record that is to be sent, given the broker's.
     fn start(&self, found: Option<Marker>, load: &Load<'_>) -> Result<Marker> {
-        let owner = self.owner;
-        let Address { topic, id } = &self.address;
-        let &Load { sent, files, fresh, .. } = load;
-        let fenced = |what: String| {
-            Err(Diagnostic::new(Code::SinkFenced, what)
-                .hint("run only one instance of the job, from the directory with its latest checkpoint"))
-        };
-        self.check_run(found)?;
+        let &Load { sent, files, fresh, version, .. } = load;
+        let is_repeated = found.is_some_and(|found| found.is_of_same_pieces(&fresh));
 
         // A resynchronization drops the checkpoint's output, which the broker may have.
         let may_adopt = self.may_adopt() || self.resync.is_some() && self.marked.is_none();
-        match (found, self.on_unknown) {
-            (Some(found), _) if self.marked.is_some() && found.owner != owner => {
-                fenced(format!("another process has taken over transactional id '{id}' and is writing to topic '{topic}'"))
-            }
-            (Some(found), _) if found.is_of_same_pieces(&fresh) => Ok(Marker { owner, ..found }),
-            (Some(found), _) if may_adopt && files.is_empty() && (sent..=self.resumed_version()).contains(&found.version) => {
-                Ok(Marker { owner, ..found })
-            }
-            (Some(found), _) if found.version > sent => fenced(format!(
-                "topic '{topic}' already has rows of checkpoint {}, so this checkpoint directory is an old copy",
-                found.version
-            )),
-            (Some(found), _) if found.version == sent => Ok(if files.is_empty() { Marker { owner, ..found } } else { fresh }),
-            _ if files.is_empty() => Ok(fresh),
-            (_, OnUnknown::SendAgain) => Ok(fresh),
-            (_, OnUnknown::WasSent) => Ok(Marker { records: Outbox::records(files), ..fresh }),
-            (_, OnUnknown::Fail) => {
+        let newest = if is_repeated {
+            fresh.version
+        } else if may_adopt && files.is_empty() {
+            sent.max(self.resumed_version())
+        } else {
+            sent
+        };
+
+        // The marker counts the records of its checkpoint, so the sender skips what the broker has.
+        let record = found.map(|found| Record { rival: self.rival(found), ..Record::at(found.version) });
+        match (exactly_once::decide(record, History { sent, newest, stage: Stage::Claimed }, version), found) {
+            (Ok(_), Some(found)) if is_repeated || files.is_empty() => Ok(Marker { owner: self.owner, ..found }),
+            (Ok(_), _) => Ok(fresh),
+            (Err(Refusal::LostCommit { .. }), _) => self.start_without_marker(load),
+            (Err(refusal), _) => Err(self.refused(refusal)),
+        }
+    }
+
+    /// Markers expire while the records stay, so a missing one is no loss. It leaves open whether the load was sent.
+    fn start_without_marker(&self, load: &Load<'_>) -> Result<Marker> {
+        match self.on_unknown {
+            _ if load.files.is_empty() => Ok(load.fresh),
+            OnUnknown::SendAgain => Ok(load.fresh),
+            OnUnknown::WasSent => Ok(Marker { records: Outbox::records(load.files), ..load.fresh }),
+            OnUnknown::Fail => {
+                let id = &self.address.id;
                 Err(self.unknown(load, &format!("the offset of consumer group '{id}' has expired or was deleted")))
             }
         }
     }
 
-    /// Gives up if a later run has written the marker. With one worker the last process to start wins instead: only workers agree
-    /// on run numbers, and two copies of a directory count separately.
-    fn check_run(&self, found: Option<Marker>) -> Result<()> {
+    fn rival(&self, found: Marker) -> Option<Rival> {
+        let is_taken = self.marked.is_some() && found.owner != self.owner;
+        self.later_run(found).map(Rival::Run).or(is_taken.then_some(Rival::Process))
+    }
+
+    /// The run that has written the marker, if it is a later one. With one worker the last process to start wins instead: only
+    /// workers agree on run numbers, and two copies of a directory count separately.
+    fn later_run(&self, found: Marker) -> Option<u64> {
         let is_ordered = self.has_peers() && !self.may_adopt();
-        let Some((found, run)) = found.zip(self.run).filter(|(found, run)| is_ordered && found.run > *run) else { return Ok(()) };
+        self.run.filter(|run| is_ordered && found.run > *run).map(|_| found.run)
+    }
 
+    /// Gives up if a later run has written the marker.
+    fn check_run(&self, found: Option<Marker>) -> Result<()> {
+        let later = found.and_then(|found| self.later_run(found));
+        later.map_or(Ok(()), |run| Err(self.refused(Refusal::TakenOver(Some(run)))))
+    }
+
+    fn refused(&self, refusal: Refusal) -> Diagnostic {
         let Address { topic, id } = &self.address;
-        let message = format!(
-            "run {} has taken over transactional id '{id}' and is writing to topic '{topic}'; this is run {run}",
-            found.run
-        );
-
-        Err(Diagnostic::new(Code::SinkFenced, message)
-            .hint("run only one instance of each worker, on the volume with its latest checkpoint"))
+        refusal.diagnose(Code::SinkFenced, format_args!("topic '{topic}' (transactional id '{id}')"))
     }
 
     fn unknown(&self, load: &Load<'_>, because: &str) -> Diagnostic {

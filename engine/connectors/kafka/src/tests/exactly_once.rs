@@ -10,6 +10,7 @@ use tiderace_testing::rounds;
 
 use super::broker::{ASK, Broker, SHARED, done};
 use super::process::{Process, revision};
+use super::sink_suite::{self, Target};
 use super::*;
 use crate::connect::outbox::Outbox;
 use crate::error::Code;
@@ -313,4 +314,31 @@ fn no_damage_of_an_outbox_passes() {
             assert_eq!(read(&pieces), Err(Code::CheckpointDamaged), "byte {at}");
         }
     }
+}
+
+impl Target for Broker {
+    fn connectors(&self) -> Connectors {
+        connectors()
+    }
+
+    fn create(&self, name: &str) -> String {
+        self.topic(name, 1);
+        let server = format!("'properties.bootstrap.servers' = '127.0.0.1:{}'", self.port);
+        format!("connector = 'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json', topic = '{name}', {server}, {ONCE}")
+    }
+
+    fn values(&self, name: &str) -> Vec<i64> {
+        let value = |row: &String| serde_json::from_str::<serde_json::Value>(row).unwrap()["v"].as_i64().unwrap();
+        self.latest(name, 1).iter().map(value).collect()
+    }
+
+    fn lose_commits(&self, name: &str) {
+        super::topics::delete(self, name);
+        self.topic(name, 1);
+    }
+}
+
+#[test]
+fn the_sink_follows_the_rule() {
+    sink_suite::check(&*SHARED);
 }

@@ -22,6 +22,8 @@ mod reading;
 mod repeats;
 mod rescale;
 mod resync;
+#[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 mod statements;
 pub mod steps;
 mod topics;

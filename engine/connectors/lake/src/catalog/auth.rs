@@ -1,15 +1,12 @@
 //! Logs in to a catalog.
 
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequest;
 use reqwest::{Body, Client, Request, RequestBuilder};
-use serde::Deserialize;
-use serde_json::Value as Json;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_base::sync::lock;
+use tiderace_clients::oauth::Tokens;
 use tiderace_connect::connect::OptionType::{Bool, Choice, Text};
 use tiderace_connect::connect::{OptionSpec, Options};
 
@@ -24,8 +21,6 @@ const SERVICE: &str = "rest.signing-name";
 const REGION: &str = "rest.signing-region";
 
 const TYPES: &[&str] = &["none", "oauth2", "sigv4"];
-/// The lifetime of a token that states none, or a longer one.
-const LIFETIME_MAX_S: u64 = 3600;
 
 pub const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(TYPE, Choice(TYPES)).doc("How to log in. Default: what the other options imply."),
@@ -104,7 +99,7 @@ impl Auth {
     /// Drops a token that was rejected. `false`: there is no other to try.
     fn forget(&self) -> bool {
         let Self::OAuth(oauth) = self else { return false };
-        *lock(&oauth.token) = None;
+        oauth.tokens.forget();
         true
     }
 }
@@ -118,8 +113,7 @@ pub fn aws_name(options: &Options, key: &str, name: &str) -> Result<String> {
 pub struct OAuth {
     url: String,
     form: Vec<(&'static str, String)>,
-    /// With the time to renew it.
-    token: Mutex<Option<(String, Instant)>>,
+    tokens: Arc<Tokens>,
 }
 
 impl OAuth {
@@ -137,28 +131,12 @@ impl OAuth {
         Ok(Self {
             url: options.text(SERVER).map_or_else(|| Ok(token_url.to_owned()), |url| parse_url(options, SERVER, url))?,
             form: form.into_iter().filter_map(|(key, value)| Some((key, value?.to_owned()))).collect(),
-            token: Mutex::default(),
+            tokens: Arc::default(),
         })
     }
 
     fn token(&self, http: &Http) -> Result<String> {
-        #[derive(Deserialize)]
-        struct Grant {
-            access_token: String,
-            #[serde(default)]
-            expires_in: Json,
-        }
-
-        let mut known = lock(&self.token);
-        if let Some((token, _)) = known.as_ref().filter(|(_, renew_at)| Instant::now() < *renew_at) {
-            return Ok(token.clone());
-        }
-
-        let response = http.send("get an OAuth token", |client| finish(client.post(&self.url).form(&self.form)))?;
-        let grant: Grant =
-            response.json().map_err(|error| error.hint(format!("check '{CREDENTIAL}', 'scope' and '{SERVER}'")))?;
-        let lifetime = Duration::from_secs(grant.expires_in.as_u64().unwrap_or(LIFETIME_MAX_S).min(LIFETIME_MAX_S));
-        *known = Some((grant.access_token.clone(), Instant::now() + lifetime / 2));
-        Ok(grant.access_token)
+        let issued = http.token(&self.tokens, |client| client.post(&self.url).form(&self.form))?;
+        issued.map_err(|error| error.hint(format!("check '{CREDENTIAL}', 'scope' and '{SERVER}'")))
     }
 }

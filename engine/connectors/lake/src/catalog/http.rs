@@ -1,6 +1,6 @@
 //! HTTP requests, with the store's retries.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use reqwest::{Client, Request, RequestBuilder, StatusCode, Url};
@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_clients::http::{builder, cause, read_body};
+use tiderace_clients::oauth::{Failure, Tokens};
 use tiderace_connect::connect::{Options, Secrets};
 
 use super::shorten;
@@ -16,6 +17,7 @@ use crate::store::Store;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const GET_TOKEN: &str = "get an OAuth token";
 
 /// What differs between kinds of catalogs.
 pub struct Protocol {
@@ -46,9 +48,19 @@ impl Http {
     /// `build` is called for each attempt. `action` completes "cannot …".
     pub fn send(&self, action: &'static str, build: impl Fn(&Client) -> Result<Request>) -> Result<Response> {
         let client = self.client()?;
-        self.store.request(action, &format!("check {}, and that the catalog is running", self.protocol.options), || {
-            Ok(execute(client.clone(), build(client)?, action, self.protocol))
+        self.store.request(action, &self.outage_hint(), || Ok(execute(client.clone(), build(client)?, action, self.protocol)))
+    }
+
+    /// The current OAuth token, or a new one. The inner error is the endpoint's refusal.
+    pub fn token(&self, tokens: &Arc<Tokens>, build: impl Fn(&Client) -> RequestBuilder) -> Result<Result<String>> {
+        let client = self.client()?;
+        self.store.request(GET_TOKEN, &self.outage_hint(), || {
+            Ok(get_token(tokens.clone(), client.clone(), finish(build(client))?, self.protocol))
         })
+    }
+
+    fn outage_hint(&self) -> String {
+        format!("check {}, and that the catalog is running", self.protocol.options)
     }
 
     fn client(&self) -> Result<&Client> {
@@ -118,8 +130,24 @@ async fn execute(client: Client, request: Request, action: &'static str, protoco
     let body = read_body(&mut stream, RESPONSE_BYTES_MAX).await.map_err(cause)?;
     let body = body.ok_or_else(|| format!("the catalog's response exceeds {RESPONSE_BYTES_MAX} bytes"))?;
 
-    let response = Response { status: stream.status(), body, action, options: protocol.options };
-    match (response.status.as_u16(), (protocol.is_transient)(&path, &response)) {
+    unless_transient(&path, Response { status: stream.status(), body, action, options: protocol.options }, protocol)
+}
+
+async fn get_token(tokens: Arc<Tokens>, client: Client, request: Request, protocol: &Protocol) -> Result<Result<String>, String> {
+    let path = request.url().path().to_owned();
+    let answer = match tokens.get(|| Ok(RequestBuilder::from_parts(client, request))).await {
+        Ok(token) => return Ok(Ok(token)),
+        Err(Failure::Unreachable(why)) => return Err(format!("the catalog is unreachable: {why}")),
+        Err(Failure::Answered(answer)) => *answer,
+    };
+
+    let response = Response { status: answer.status, body: answer.body, action: GET_TOKEN, options: protocol.options };
+    let response = unless_transient(&path, response, protocol)?;
+    Ok(response.success().and_then(|()| Err(response.refused("the response has no token"))))
+}
+
+fn unless_transient(path: &str, response: Response, protocol: &Protocol) -> Result<Response, String> {
+    match (response.status.as_u16(), (protocol.is_transient)(path, &response)) {
         (404, true) => Err(format!("a gateway in front of the catalog returned {}", response.reason())),
         (408 | 429 | 500 | 502.., _) | (_, true) => Err(format!("the catalog returned {}", response.reason())),
         _ => Ok(response),

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tiderace_base::error::{Diagnostic, Result};
+use tiderace_connect::connect::exactly_once::Verdict;
 use tiderace_connect::connect::{JobRun, RunCheckpoints, SinkCapabilities};
 
 use super::declared::Declared;
 use super::names::{Origin, Owner, descriptor_folder, marker_key};
-use super::record::TableRecord;
+use super::record::{self, TableRecord};
 use super::stamps::Stamps;
-use super::start::check_marker;
 use crate::commit::Committer;
 use crate::store::in_parallel;
 use crate::table::{Marker, Snapshot};
@@ -68,12 +68,13 @@ impl Publisher {
 
         let previous = self.marker_max.fetch_max(version, Ordering::Relaxed);
         let found = snapshot.marker(&self.marker_key)?;
-        check_marker(&self.declared, found, previous)?;
-        self.record.as_ref().map_or(Ok(()), |record| record.check(&self.declared, &*snapshot, found))?;
+        let verdict = record::decide(&self.declared, self.record.as_ref(), &*snapshot, found, [version, previous])?;
         check_versions(pieces, run, previous + 1..=version)?;
 
-        let marker = Marker { key: self.marker_key.clone(), version };
-        self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))?;
+        if verdict == Verdict::Apply {
+            let marker = Marker { key: self.marker_key.clone(), version };
+            self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))?;
+        }
         self.record.as_ref().map_or(Ok(()), |record| record.confirm(&self.declared, version))
     }
 
@@ -96,7 +97,13 @@ impl Publisher {
             return Ok(());
         }
 
-        self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_earlier_commit(&*snapshot, &earlier.job))
+        // That revision may have gone on from another volume.
+        match record::decide(&self.declared, None, &*snapshot, snapshot.marker(&marker.key)?, [marker.version, u64::MAX])? {
+            Verdict::Apply => {
+                self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_earlier_commit(&*snapshot, &earlier.job))
+            }
+            Verdict::Skip => Ok(()),
+        }
     }
 
     fn commit_as(
@@ -106,10 +113,6 @@ impl Publisher {
         pieces: &[String],
         stamp: impl FnOnce(&Stamps) -> Result<()>,
     ) -> Result<()> {
-        if snapshot.marker(&marker.key)? >= Some(marker.version) {
-            return Ok(());
-        }
-
         self.stamps.as_ref().map_or(Ok(()), stamp)?;
         // Each has its own version: held pieces come again under a later one, even if another revision has committed them.
         let folder = descriptor_folder(snapshot);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Stage, Verdict};
 use tiderace_connect::connect::{ACCEPT_LOSS, RunCheckpoints};
 use tiderace_connect::table_files;
 
@@ -68,27 +69,44 @@ impl TableRecord {
         let content = serde_json::to_vec(self).map_err(|error| Diagnostic::internal(error.to_string()))?;
         declared.table.store().put(&self.location, &content.into())
     }
+}
 
-    /// Refuses a table that has lost commits, as when another writer has replaced one, or its metadata was restored.
-    pub fn check(&self, declared: &Declared, snapshot: &dyn Snapshot, marker: Option<u64>) -> Result<()> {
-        let confirmed = self.confirmed.load(Ordering::Relaxed);
-        let found = marker.unwrap_or(0);
-        if found >= confirmed || marker.is_none() && snapshot.property(MARKER_RETENTION).is_some() {
-            return Ok(());
-        }
+/// The verdict on checkpoint `version` of a job that may have committed up to `newest`. A table loses commits when another writer
+/// replaces one, or its metadata is restored.
+pub(super) fn decide(
+    declared: &Declared,
+    known: Option<&TableRecord>,
+    snapshot: &dyn Snapshot,
+    marker: Option<u64>,
+    [version, newest]: [u64; 2],
+) -> Result<Verdict> {
+    let may_be_forgotten = marker.is_none() && snapshot.property(MARKER_RETENTION).is_some();
+    let known = known.filter(|_| !may_be_forgotten);
+    let sent = known.map_or(0, |known| known.confirmed.load(Ordering::Relaxed));
+    let history = History { sent, newest, stage: Stage::Unclaimed };
 
-        let message =
-            format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
-        if declared.options.accepted_loss != Some(confirmed) {
-            return Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
-                "restore the table's newest version, use `tiderace resync`, or fill a new table with a new checkpoint directory; \
-                 to go on without those rows, set '{ACCEPT_LOSS}' = '{confirmed}'"
-            )));
-        }
+    let refusal = match exactly_once::decide(marker.map(Record::at), history, version) {
+        Ok(verdict) => return Ok(verdict),
+        Err(refusal) => refusal,
+    };
+    let error = refusal.diagnose(Code::CommitMismatch, declared.table.name());
+    let (Refusal::LostCommit { .. }, Some(known)) = (refusal, known) else {
+        return Err(error.hint(
+            "run the job once, from its newest checkpoint; or start from a savepoint with `--rewind`, which writes the later rows \
+             again",
+        ));
+    };
 
-        tracing::warn!(sink = declared.name, code = %Code::CommitMismatch, "{message}");
-        self.confirm(declared, found)
+    if declared.options.accepted_loss != Some(sent) {
+        return Err(error.hint(format!(
+            "restore the table's newest version, use `tiderace resync`, or fill a new table with a new checkpoint directory; \
+             to go on without those rows, set '{ACCEPT_LOSS}' = '{sent}'"
+        )));
     }
+
+    tracing::warn!(sink = declared.name, code = %error.code, "{}", error.message);
+    known.confirm(declared, marker.unwrap_or(0))?;
+    decide(declared, Some(known), snapshot, marker, [version, newest])
 }
 
 fn location(checkpoints: &RunCheckpoints) -> Result<String> {

@@ -1,11 +1,11 @@
 //! Loads or creates the table at the start of a run, and checks that it goes with the checkpoint.
 
-use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::error::Result;
 use tiderace_connect::connect::JobRun;
 
 use super::declared::Declared;
 use super::names;
-use super::record::TableRecord;
+use super::record::{self, TableRecord};
 use super::stamps::Stamps;
 use crate::table::{At, SnapshotRef};
 
@@ -27,11 +27,12 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
 
     let snapshot = found.map_or_else(|| declared.table.create(&declared.definition).and_then(|()| declared.load()), Ok)?;
     let marker = snapshot.marker(marker_key)?;
-    check_marker(declared, marker, resumed.map_or(0, |checkpoints| checkpoints.version))?;
-    record.as_ref().map_or(Ok(()), |record| record.check(declared, &*snapshot, marker))?;
+    let version = resumed.map_or(0, |checkpoints| checkpoints.version);
+    record::decide(declared, record.as_ref(), &*snapshot, marker, [version; 2])?;
 
     if let (Some(checkpoints), Some(earlier @ TableRecord { sink: Some(sink), .. })) = (renamed, &earlier) {
-        earlier.check(declared, &*snapshot, snapshot.marker(&names::marker_key(&checkpoints.job, sink))?)?;
+        let marker = snapshot.marker(&names::marker_key(&checkpoints.job, sink))?;
+        record::decide(declared, Some(earlier), &*snapshot, marker, [version; 2])?;
     }
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
 
@@ -46,16 +47,4 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     }
 
     Ok((snapshot, record))
-}
-
-/// Refuses a table that is ahead of the job: its next commits would be skipped, or repeat rows.
-pub(super) fn check_marker(declared: &Declared, marker: Option<u64>, version: u64) -> Result<()> {
-    let Some(marker) = marker.filter(|marker| *marker > version) else { return Ok(()) };
-    let message = format!(
-        "{} has rows of checkpoint {marker}, but this job is at checkpoint {version}: its checkpoint directory is an old copy, or it runs twice",
-        declared.table.name()
-    );
-    Err(Diagnostic::new(Code::CommitMismatch, message).hint(
-        "run the job once, from its newest checkpoint; or start from a savepoint with `--rewind`, which writes the later rows again",
-    ))
 }

@@ -51,6 +51,16 @@ pub(super) fn in_bucket(location: &str) -> Result<Location, &'static str> {
         .ok_or("must be a local path or start with s3://, gs:// or abfss://; other storage is not supported")
 }
 
+/// A partition's folder name that Azure keeps as it is. The table's metadata has the values, so several may share a name.
+#[must_use]
+pub fn without_final_dot(mut name: String) -> String {
+    if name.ends_with('.') {
+        name.pop();
+        name.push('_');
+    }
+    name
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@ mod local;
 mod location;
 mod remote;
 
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub use tiderace_connect::s3::{Access, OPTIONS, ParquetInput, in_parallel};
 pub use self::adapter::failure_in;
 use self::buckets::Buckets;
 pub use self::buckets::{CredentialSource, VendedOptions};
-pub use self::location::{is_below, is_local, normalize};
+pub use self::location::{is_below, is_local, normalize, without_final_dot};
 
 /// The most that one call reads into memory.
 pub const READ_BYTES_MAX: u64 = 1 << 30;
@@ -159,6 +160,20 @@ impl Store {
     /// Creates a file. `false`: it exists, perhaps through an attempt of this call whose answer was lost.
     pub fn put_if_absent(&self, location: &str, content: &Bytes) -> Result<bool> {
         self.file(location)?.put_if_absent(content)
+    }
+
+    /// Whether [`Self::put_if_absent`] keeps a file that exists. Some services ignore its condition, so two writers would overwrite
+    /// each other's commits. Creates and removes a file whose location begins with `prefix`.
+    pub fn has_conditional_writes(&self, prefix: &str) -> Result<bool> {
+        if is_local(prefix) {
+            return Ok(true);
+        }
+
+        let probe = format!("{prefix}{:016x}", RandomState::new().hash_one(0));
+        self.put_if_absent(&probe, &Bytes::from_static(b"first"))?;
+        let overwrites = self.put_if_absent(&probe, &Bytes::from_static(b"second"))?;
+        self.delete(&probe)?;
+        Ok(!overwrites)
     }
 
     /// Moves a complete local file to a location. If that is the file itself, it is only made durable.

@@ -7,6 +7,8 @@ mod delta;
 mod group;
 mod iceberg;
 mod random_events;
+#[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 mod sinks;
 mod sources;
 mod support;

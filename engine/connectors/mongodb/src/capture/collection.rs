@@ -5,8 +5,9 @@ use std::sync::Arc;
 use mongodb::Namespace;
 use mongodb::bson::{RawDocument, RawDocumentBuf, Timestamp, rawdoc};
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::Monitor;
 
-use crate::client::{Attempt, Connection, Fault, Monitor, START_OVER};
+use crate::client::{Attempt, Connection, Fault, START_OVER};
 use crate::offset::base64;
 use crate::options::Settings;
 

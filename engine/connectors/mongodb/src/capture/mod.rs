@@ -6,40 +6,40 @@ mod output;
 mod snapshot;
 mod stream;
 
+use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::JobRun;
+use tiderace_connect::connection::capture::Delivery;
+use tiderace_connect::connection::{Monitor, backoff};
 
-use crate::client::{Attempt, Fault, Monitor, TICK};
+use crate::client::{Attempt, Fault};
 use crate::offset::{Offset, Progress};
 use crate::options::{Settings, Start};
 use collection::Collection;
-pub use output::Delivery;
 use output::Output;
 
-/// Deliveries between the thread and the reader.
-const DELIVERIES_MAX: usize = 1;
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The driver's futures are large.
 const STACK_BYTES: usize = 8 << 20;
 
-pub fn start(settings: Arc<Settings>, offset: Offset, run: &JobRun, monitor: Arc<Monitor>) -> Result<Receiver<Result<Delivery>>> {
-    let (sender, deliveries) = sync_channel(DELIVERIES_MAX);
-    // The thread and the reader each hold one more delivery.
-    let bytes_max = run.buffer_bytes / (DELIVERIES_MAX + 2);
+/// The thread ends when a snapshot alone is complete. `bytes_max` is the size of a delivery.
+pub fn start(
+    settings: Arc<Settings>,
+    offset: Offset,
+    bytes_max: usize,
+    sender: SyncSender<Delivery>,
+    monitor: Arc<Monitor>,
+) -> io::Result<JoinHandle<Result<()>>> {
     spawn(move || {
-        let output = Output::new(&settings, offset, bytes_max, &sender, &monitor);
-        if let Err(fault) = output.and_then(|mut output| read_with_retries(&settings, &monitor, &mut output)) {
-            drop(sender.send(Err(fault.diagnose(&settings.server, &settings.namespace))));
+        if settings.start == Start::Snapshot && offset.progress == Progress::Complete {
+            return Ok(());
         }
-    })?;
-
-    Ok(deliveries)
+        Output::new(&settings, offset, bytes_max, &sender, &monitor)
+            .and_then(|mut output| read_with_retries(&settings, &monitor, &mut output))
+            .map_err(|fault| fault.diagnose(&settings.server, &settings.namespace))
+    })
 }
 
 /// Fails if the collection was replaced, or the oplog no longer reaches back to `offset`.
@@ -53,13 +53,13 @@ pub fn check_resumable(settings: Arc<Settings>, offset: Offset) -> Result<()> {
         Collection::open(&settings, offset.collection.as_deref(), Arc::default(), 0)
             .and_then(|collection| stream::open(&collection, &offset, None).map(drop))
             .map_err(|fault| fault.diagnose(&settings.server, &settings.namespace))
-    })?;
+    });
+    let thread = thread.map_err(|error| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {error}")))?;
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
-    let thread = std::thread::Builder::new().name("mongodb-cdc".into()).stack_size(STACK_BYTES).spawn(work);
-    thread.map_err(|error| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {error}")))
+fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<JoinHandle<T>> {
+    std::thread::Builder::new().name("mongodb-cdc".into()).stack_size(STACK_BYTES).spawn(work)
 }
 
 fn read_with_retries(settings: &Settings, monitor: &Arc<Monitor>, output: &mut Output<'_>) -> Attempt<()> {
@@ -74,12 +74,9 @@ fn read_with_retries(settings: &Settings, monitor: &Arc<Monitor>, output: &mut O
             outcome => return outcome,
         };
 
-        let until = Instant::now() + (BACKOFF_MIN * (1 << output.failures.min(8))).min(BACKOFF_MAX);
+        let pause = backoff(output.failures.into());
         output.roll_back(format!("{}, which is unavailable: {why}", settings.server))?;
-        while Instant::now() < until {
-            monitor.check()?;
-            std::thread::sleep(TICK);
-        }
+        monitor.pause(pause)?;
     }
 }
 

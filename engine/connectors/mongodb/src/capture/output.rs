@@ -3,21 +3,16 @@
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
-use tiderace_base::error::Result;
-use tiderace_connect::connect::SourceBatch;
+use tiderace_connect::connection::Monitor;
+use tiderace_connect::connection::capture::Delivery;
 
-use crate::client::{Attempt, Fault, Monitor};
+use crate::client::{Attempt, Fault};
 use crate::decode::Rows;
-use crate::offset::Offset;
+use crate::offset::{Offset, Progress};
 use crate::options::Settings;
 
 /// A transaction of this size stays in one epoch, however small the job's memory is.
 const TRANSACTION_BYTES_MIN: usize = 1 << 20;
-
-pub struct Delivery {
-    pub rows: Vec<SourceBatch>,
-    pub offset: Offset,
-}
 
 pub struct Output<'a> {
     pub rows: Rows<'a>,
@@ -27,7 +22,7 @@ pub struct Output<'a> {
     delivered: Offset,
     delivered_at: Instant,
     bytes_max: usize,
-    sender: &'a SyncSender<Result<Delivery>>,
+    sender: &'a SyncSender<Delivery>,
     monitor: &'a Monitor,
 }
 
@@ -36,7 +31,7 @@ impl<'a> Output<'a> {
         settings: &'a Settings,
         offset: Offset,
         bytes_max: usize,
-        sender: &'a SyncSender<Result<Delivery>>,
+        sender: &'a SyncSender<Delivery>,
         monitor: &'a Monitor,
     ) -> Attempt<Self> {
         Ok(Self {
@@ -63,14 +58,16 @@ impl<'a> Output<'a> {
     /// Like [`Self::deliver`], but an offset without rows is delivered only once per `heartbeat`.
     pub fn deliver_unless_idle(&mut self, heartbeat: Duration) -> Attempt<()> {
         if std::mem::take(&mut self.failures) > 0 {
-            self.monitor.set_waiting(None);
+            self.monitor.waiting.set(None);
         }
         self.offset.id_types = self.rows.id_types;
 
         let rows = self.rows.take()?;
         let is_due = self.delivered_at.elapsed() >= heartbeat || !self.delivered.is_consistent();
         if !rows.is_empty() || is_due && self.offset != self.delivered {
-            self.sender.send(Ok(Delivery { rows, offset: self.offset.clone() })).map_err(|_| Fault::Cancelled)?;
+            let is_snapshot_complete = self.offset.progress == Progress::Complete;
+            let delivery = Delivery { rows, entries: vec![self.offset.entry()], is_snapshot_complete };
+            self.sender.send(delivery).map_err(|_| Fault::Cancelled)?;
             self.delivered = self.offset.clone();
             self.delivered_at = Instant::now();
         }
@@ -80,10 +77,7 @@ impl<'a> Output<'a> {
 
     /// Returns to the last delivery after a failed attempt.
     pub fn roll_back(&mut self, waits_for: String) -> Attempt<()> {
-        if self.monitor.waits_for().as_ref() != Some(&waits_for) {
-            tracing::warn!("waiting for {waits_for}");
-            self.monitor.set_waiting(Some(waits_for));
-        }
+        self.monitor.waiting.set(Some(waits_for));
         self.failures = self.failures.saturating_add(1);
         self.offset = self.delivered.clone();
         self.rows.take()?;

@@ -1,8 +1,7 @@
 //! Blocking requests that can be cancelled, time out, and show in the job's status. The driver's blocking API does none of that.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
@@ -10,14 +9,13 @@ use mongodb::bson::RawDocumentBuf;
 use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
 use mongodb::raw_batch_cursor::{RawBatch, RawBatchCursor};
 use mongodb::{Client, Database};
+use tiderace_connect::connection::{Monitor, TICK};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use super::fault::{Attempt, Fault};
 use super::server::Server;
 
-/// How often a waiting thread checks for cancellation.
-pub const TICK: Duration = Duration::from_millis(50);
 /// A request that takes longer shows in the status.
 const SLOW_REQUEST: Duration = Duration::from_secs(2);
 /// Doubles with each failure in a row, since the server may have to scan much of the oplog before it answers.
@@ -25,31 +23,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
 const SELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// What a run shares with the thread that talks to the server.
-#[derive(Debug, Default)]
-pub struct Monitor {
-    is_cancelled: AtomicBool,
-    waits_for: Mutex<Option<String>>,
-}
-
-impl Monitor {
-    pub fn cancel(&self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
-    }
-
-    pub fn check(&self) -> Attempt<()> {
-        if self.is_cancelled.load(Ordering::Relaxed) { Err(Fault::Cancelled) } else { Ok(()) }
-    }
-
-    pub fn waits_for(&self) -> Option<String> {
-        self.waits_for.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub fn set_waiting(&self, what: Option<String>) {
-        *self.waits_for.lock().unwrap_or_else(PoisonError::into_inner) = what;
-    }
-}
 
 struct Executor {
     /// Has a thread of its own, so the driver monitors the servers while back-pressure blocks the caller.
@@ -67,12 +40,14 @@ impl Executor {
         let result = self.runtime.block_on(async {
             let mut request = pin!(request.into_future());
             while since.elapsed() < expected + self.timeout {
-                self.monitor.check()?;
+                if self.monitor.is_cancelled() {
+                    return Err(Fault::Cancelled);
+                }
                 if let Ok(result) = timeout(TICK, &mut request).await {
                     return Ok(result?);
                 }
-                if since.elapsed() > expected + SLOW_REQUEST && self.monitor.waits_for().is_none() {
-                    self.monitor.set_waiting(Some(format!("an answer from {}", self.server)));
+                if since.elapsed() > expected + SLOW_REQUEST && self.monitor.waiting.get().is_none() {
+                    self.monitor.waiting.set(Some(format!("an answer from {}", self.server)));
                     is_reported = true;
                 }
             }
@@ -81,7 +56,7 @@ impl Executor {
         });
 
         if is_reported && result.is_ok() {
-            self.monitor.set_waiting(None);
+            self.monitor.waiting.set(None);
         }
 
         result

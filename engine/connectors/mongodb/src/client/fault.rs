@@ -3,6 +3,7 @@
 use mongodb::Namespace;
 use mongodb::error::{Error, ErrorKind, RESUMABLE_CHANGE_STREAM_ERROR, RETRYABLE_ERROR, SYSTEM_OVERLOADED_ERROR};
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::Cancelled;
 
 use super::server::Server;
 
@@ -32,6 +33,12 @@ pub enum Fault {
     Job(Diagnostic),
     /// The job has ended.
     Cancelled,
+}
+
+impl From<Cancelled> for Fault {
+    fn from(_: Cancelled) -> Self {
+        Self::Cancelled
+    }
 }
 
 impl From<Diagnostic> for Fault {

@@ -4,6 +4,6 @@ mod connection;
 mod fault;
 mod server;
 
-pub use connection::{Connection, Monitor, TICK};
+pub use connection::Connection;
 pub use fault::{Attempt, Fault, START_OVER};
 pub use server::{SCHEMES, Server};

@@ -8,4 +8,4 @@ mod values;
 
 pub use id::IdTypes;
 pub use layout::{Layout, METADATA};
-pub use rows::{ROWS, Rows};
+pub use rows::Rows;

@@ -4,8 +4,8 @@ use mongodb::Namespace;
 use mongodb::bson::{DateTime, RawBsonRef, RawDocument};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{Rejected, SourceBatch};
+use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::{Decode, FieldSet, Flaw, Kind};
 use tiderace_connect::format::rejected;
 
@@ -14,8 +14,6 @@ use super::layout::{ID, Layout, Metadata};
 use super::text::{Numbers, malformed, write_json};
 use super::values::{append, append_fields, mark_json, missing};
 
-/// The split of all rows.
-pub const ROWS: SplitId = SplitId(0);
 /// A batch ends at this many rows, or bytes of input.
 const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 8 << 20;

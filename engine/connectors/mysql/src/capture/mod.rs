@@ -10,16 +10,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connection::{Monitor, TICK, backoff};
 
 use crate::catalog::{Variables, executed_and_purged};
-use crate::client::{Attempt, Connection, Fault, Monitor, START_OVER, TICK};
+use crate::client::{Attempt, Connection, Fault, START_OVER};
 use crate::gtid::GtidSet;
 use crate::offset::LogOffset;
 use crate::options::{Settings, Start};
-pub use table::{Delivery, Table};
+pub use table::Table;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// How long a server may lack transactions that the job has read, before the job says so.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// How long a server that takes writes may lack transactions that the job has read. A commit may wait 10 s for a replica.
 const MISSING_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often in a row the server may refuse to send its log from one position.
@@ -112,8 +113,8 @@ impl Capture {
     }
 
     fn retry(&mut self, why: &str) -> Attempt<()> {
-        self.monitor.set_waiting(Some(format!("{}, which is unavailable: {why}", self.settings.server)));
-        self.monitor.pause((BACKOFF_MIN * (1 << self.failures.min(8))).min(BACKOFF_MAX))?;
+        self.monitor.waiting.set(Some(format!("{}, which is unavailable: {why}", self.settings.server)));
+        self.monitor.pause(backoff(self.failures.into()))?;
         self.log = self.delivered.clone();
         self.bytes = 0;
         self.failures = self.failures.saturating_add(1);
@@ -196,12 +197,12 @@ impl Capture {
                 return Err(gone(why, "check 'hostname' and 'port'"));
             }
 
-            if since.elapsed() > BACKOFF_MAX {
+            if since.elapsed() > REPORT_AFTER {
                 // Looks again whether it is still a replica.
                 if variables.get("read_only") == "ON" {
                     return Err(Fault::Unavailable("it is a replica that lacks transactions which the job has read".to_owned()));
                 }
-                self.monitor.set_waiting(Some(format!("{server} to commit transactions that the job has read")));
+                self.monitor.waiting.set(Some(format!("{server} to commit transactions that the job has read")));
                 self.failures = self.failures.max(1);
             }
 
@@ -225,7 +226,7 @@ impl Capture {
 
     fn note_progress(&mut self) {
         if std::mem::take(&mut self.failures) > 0 {
-            self.monitor.set_waiting(None);
+            self.monitor.waiting.set(None);
         }
     }
 }

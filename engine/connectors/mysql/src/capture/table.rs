@@ -6,7 +6,7 @@ use std::sync::mpsc::SyncSender;
 
 use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::SourceBatch;
+use tiderace_connect::connection::capture::Delivery;
 
 use crate::catalog::{Description, Variables};
 use crate::client::{Attempt, Connection, Fault, START_OVER};
@@ -17,13 +17,6 @@ use crate::statements::Captured;
 
 /// How many keys one query compares.
 const COMPARED_KEYS_MAX: usize = 256;
-
-pub struct Delivery {
-    pub rows: Vec<SourceBatch>,
-    /// The entries of the position that may have changed.
-    pub entries: Vec<(u64, Value)>,
-    pub is_snapshot_complete: bool,
-}
 
 /// An old or new row from the log, during the snapshot.
 pub(super) struct Change {

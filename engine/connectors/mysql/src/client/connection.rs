@@ -6,10 +6,9 @@ use std::sync::Arc;
 use openssl::ssl::HandshakeError;
 use openssl::x509::X509VerifyResult;
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_connect::socket::BatchingSocket;
+use tiderace_connect::connection::{BatchingSocket, Monitor, Socket};
 
-use super::socket::Socket;
-use super::{Attempt, CA, Cursor, Fault, Monitor, Server, TLS_MODE, login};
+use super::{Attempt, CA, Cursor, Fault, Server, TLS_MODE, login};
 
 /// Limits a row, and an event of the log.
 pub const PACKET_BYTES_MAX: usize = 256 << 20;
@@ -35,7 +34,8 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(server: &Server, monitor: &Arc<Monitor>) -> Attempt<Self> {
-        let mut connection = login::log_in(Self::over(Box::new(BatchingSocket::new(Socket::open(server, monitor)?)), 0), server)?;
+        let socket = Socket::open((&server.host, server.port), server.timeout, server.timeout + server.heartbeat, monitor)?;
+        let mut connection = login::log_in(Self::over(Box::new(BatchingSocket::new(socket)), 0), server)?;
         connection.execute(SESSION).map(|()| connection)
     }
 

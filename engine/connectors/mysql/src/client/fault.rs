@@ -1,6 +1,7 @@
 //! Errors of the server and the network, classified by whether a retry may help.
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::{Cancelled, Classify, Outage};
 
 use super::{Cursor, Server};
 
@@ -29,6 +30,18 @@ pub enum Fault {
     Job(Diagnostic),
     /// The job has ended.
     Cancelled,
+}
+
+impl Classify for Fault {
+    fn outage(&self) -> Option<Outage<'_>> {
+        if let Self::Unavailable(why) = self { Some(Outage::new(why)) } else { None }
+    }
+}
+
+impl From<Cancelled> for Fault {
+    fn from(_: Cancelled) -> Self {
+        Self::Cancelled
+    }
 }
 
 impl From<Diagnostic> for Fault {

@@ -5,10 +5,8 @@ mod cursor;
 mod fault;
 mod login;
 mod server;
-mod socket;
 
 pub use connection::{Connection, PACKET_BYTES_MAX, identifier, literal};
 pub use cursor::Cursor;
 pub use fault::{Attempt, Fault, START_OVER};
 pub use server::{CA, CERTIFICATE, KEY_RETRIEVAL, PRIVATE_KEY, Server, TLS_MODE, TLS_MODES, TlsMode, USE_TLS};
-pub use socket::{Monitor, TICK};

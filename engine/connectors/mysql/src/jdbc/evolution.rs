@@ -161,7 +161,7 @@ pub fn alter(session: &Session, settings: &Settings, run: &JobRun) -> Result<()>
             Ok(()) => return Ok(()),
             Err(Fault::Unavailable(why)) if failures < settings.delivery.retries_max => {
                 tracing::warn!(sink = settings.name, "waiting to alter table {} in {server}: {why}", settings.table);
-                session.monitor.pause(PAUSE)
+                session.monitor.pause(PAUSE).map_err(Fault::from)
             }
             Err(fault) => Err(fault),
         };

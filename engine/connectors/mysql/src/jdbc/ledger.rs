@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{
     ACCEPT_LOSS, HeldPieces, JobRun, KnownTarget, RunCheckpoints, SinkCapabilities, TargetIdentity, WriteHistory, WriteStamp,
@@ -39,10 +40,6 @@ const START_RETRIES: u64 = 5;
 /// In place of a hash, for an empty table.
 const NO_ROWS: &str = "-";
 
-fn mismatch(message: String) -> Fault {
-    Diagnostic::new(Code::CommitMismatch, message).into()
-}
-
 /// The checkpoints of one job that an exactly-once sink has published.
 pub struct Published {
     pub outbox: Outbox,
@@ -64,45 +61,30 @@ impl Published {
 
     /// `run` is `None` for the checkpoints of another revision.
     fn claim(&self, connection: &mut Connection, token: u64, run: Option<&JobRun>) -> Attempt<()> {
-        let sent = self.outbox.sent()?.min(self.resumed);
-        let (is_new, is_resync) = run.map_or((false, false), |run| (run.is_new_target(), run.is_resync()));
-        let found = self.record.lock(connection)?.filter(|[checkpoint, _]| !is_resync || *checkpoint >= sent);
-        let found = found.or((sent == 0 || is_new || is_resync).then_some([sent, token]));
-        let [checkpoint, _] = self.check(found, self.resumed)?;
-        self.record.store(connection, &format!("{checkpoint} {token}"))
+        let sent = self.outbox.sent()?;
+        let found = self.record.lock(connection)?.map(|[checkpoint, _]: [u64; 2]| checkpoint);
+        self.decide(found.map(Record::at), run.map_or(Stage::Unclaimed, Stage::at_start), sent, self.resumed)?;
+        self.record.store(connection, &format!("{} {token}", found.unwrap_or(0).max(sent.min(self.resumed))))
     }
 
     /// Records checkpoint `version`, and returns whether its rows are still to be written.
     fn advance(&self, connection: &mut Connection, token: u64, version: u64) -> Attempt<bool> {
-        // A start repeats the last two commits, so the database may have the one after this.
-        let [checkpoint, owner] = self.check(self.record.lock(connection)?, version.max(self.resumed))?;
-        if owner != token {
-            return Err(mismatch(format!("another process has taken over {}", self.record)));
+        let found = self.record.lock(connection)?.map(|[checkpoint, owner]: [u64; 2]| Record {
+            rival: (owner != token).then_some(Rival::Process),
+            ..Record::at(checkpoint)
+        });
+
+        let is_new = self.decide(found, Stage::Claimed, self.outbox.sent()?, version)? == Verdict::Apply;
+        if is_new {
+            self.record.store(connection, &format!("{version} {token}"))?;
         }
-        self.record.store(connection, &format!("{} {token}", checkpoint.max(version))).map(|()| checkpoint < version)
+        Ok(is_new)
     }
 
-    fn check(&self, found: Option<[u64; 2]>, version: u64) -> Attempt<[u64; 2]> {
-        let record = &self.record;
-        let sent = self.outbox.sent()?;
-        let message = match found {
-            Some([checkpoint, _]) if checkpoint > version => {
-                return Err(mismatch(format!(
-                    "{record} has checkpoint {checkpoint}, but the job is at {version}: its checkpoint directory is an old copy, or \
-                     a second process is running"
-                )));
-            }
-            Some([checkpoint, _]) if checkpoint < sent => {
-                format!(
-                    "{record} has checkpoint {checkpoint}, but {sent} was committed: the database was restored to an earlier state"
-                )
-            }
-            Some(found) => return Ok(found),
-            None => format!("there is no row {record}: it was deleted, or this is a different database"),
-        };
-
-        let hint = "check 'url'; or fill the job's tables again with `tiderace resync`";
-        Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
+    fn decide(&self, found: Option<Record>, stage: Stage, sent: u64, version: u64) -> Result<Verdict> {
+        // A start repeats the last two commits, so the database may have the one after this.
+        let history = History { sent, newest: version.max(self.resumed), stage };
+        exactly_once::decide(found, history, version).map_err(|refusal| refusal.diagnose(Code::CommitMismatch, &self.record))
     }
 }
 

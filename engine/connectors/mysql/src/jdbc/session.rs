@@ -2,14 +2,14 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use tiderace_base::error::Result;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::JobRun;
+use tiderace_connect::connection::{Monitor, Retry, Waiting};
 
 use super::ledger::Ledger;
-use crate::client::{Attempt, Connection, Fault, Monitor, Server};
+use crate::client::{Attempt, Connection, Fault, Server};
 
 /// Values are stored as they are or refused, whatever the server's defaults. Waits end before the connection counts as lost.
 const SETTINGS: &str = "SET sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0, \
@@ -20,8 +20,6 @@ const EVICT_AFTER_S: u32 = 1;
 const EVICT_TIMEOUT_S: u32 = 10;
 /// The errors for a session that has ended, or is another user's.
 const NOT_KILLED: &[u64] = &[1094, 1095];
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Sinks are planned one by one, so this is where they find each other.
 static SESSIONS: Mutex<Vec<Weak<Session>>> = Mutex::new(Vec::new());
@@ -52,7 +50,7 @@ impl Session {
             let hash = openssl::sha::sha256(format!("{job} {rank}").as_bytes());
             let lock_name = format!("'tiderace {:x}'", hash[..16].iter().fold(0, |number, byte| number << 8 | u128::from(*byte)));
             let server = server.clone();
-            let monitor = Arc::new(Monitor::of(run));
+            let monitor = Arc::new(Monitor::of(run, Waiting::default()));
             let session =
                 Arc::new(Self { server, token, lock_name, monitor, connection: Mutex::default(), members: Mutex::default() });
             sessions.push(Arc::downgrade(&session));
@@ -61,30 +59,10 @@ impl Session {
     }
 
     /// Repeats `work` on a new connection while the server is unavailable, which includes deadlocks. Other sinks wait meanwhile.
-    pub fn persist<T>(&self, retries_max: u64, mut work: impl FnMut(&mut Connection) -> Attempt<T>) -> Result<T> {
-        let mut kept = lock(&self.connection);
-        let mut failures = 0;
-        let mut pause = PAUSE_MIN;
-        loop {
-            // The server closes idle connections, which is no failure.
-            let is_new = kept.is_none();
-            let connection = kept.take().map_or_else(|| self.connect(), Ok);
-            let paused = match connection.and_then(|mut connection| Ok((work(&mut connection)?, connection))) {
-                Ok((answer, connection)) => {
-                    *kept = Some(connection);
-                    self.monitor.set_waiting(None);
-                    return Ok(answer);
-                }
-                Err(Fault::Unavailable(why)) if failures < retries_max || !is_new => {
-                    self.monitor.set_waiting(Some(format!("{}: {why}", self.server)));
-                    self.monitor.pause(pause)
-                }
-                Err(fault) => Err(fault),
-            };
-            paused.map_err(|fault| fault.diagnose_sink(&self.server))?;
-            failures += u64::from(is_new);
-            pause = PAUSE_MAX.min(pause * 2);
-        }
+    pub fn persist<T>(&self, retries_max: u64, work: impl FnMut(&mut Connection) -> Attempt<T>) -> Result<T> {
+        let Self { server, monitor, .. } = self;
+        let retry = Retry { server, waiting: &monitor.waiting, retries_max, is_cancelled: &|| monitor.is_cancelled() };
+        retry.run_connected(&mut lock(&self.connection), || self.connect(), work).map_err(|fault| fault.diagnose_sink(server))
     }
 
     fn connect(&self) -> Attempt<Connection> {

@@ -188,7 +188,7 @@ impl PlannedSink for Sink {
     fn status(&self) -> ConnectorStatus {
         ConnectorStatus {
             behind: Some(self.settings.unsent.load(Ordering::Relaxed)),
-            waits_for: self.ledger().and_then(|ledger| ledger.session.monitor.waits_for()),
+            waits_for: self.ledger().and_then(|ledger| ledger.session.monitor.waiting.get()),
             counts: vec![("refused", self.settings.refused.load(Ordering::Relaxed))],
         }
     }

@@ -13,6 +13,7 @@ use tiderace_connect::connect::{
     CoreInit, LookupSource, PlannedSource, Rejected, SourceBatch, SourceCapabilities, SourceEvent, SourcePoll, SourceReader,
     SourceRef, TableSpec, jdbc,
 };
+use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::FieldSet;
 use tiderace_connect::format::rejected;
 
@@ -21,7 +22,7 @@ use super::url::{Address, TableName};
 use super::values::{Printer, has_key, print_row, spelling};
 use crate::catalog::Column;
 use crate::client::{Attempt, Connection, Fault, identifier};
-use crate::rows::{BATCH_BYTES_MAX, CELL_BYTES, Form, ROWS, append};
+use crate::rows::{BATCH_BYTES_MAX, CELL_BYTES, Form, append};
 
 /// A split without rows, which holds the watermark to the end: a table has no order.
 const REST: SplitId = SplitId(1);

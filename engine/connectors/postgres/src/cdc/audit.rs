@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use arrow::datatypes::DataType;
 use tiderace_base::batch::REFRESH_WEIGHT;
+use tiderace_connect::connection::Waiting;
 use twox_hash::XxHash3_64;
 
 use super::batch::Batch;
@@ -16,7 +17,7 @@ use super::rewrite::Rewrite;
 use super::snapshot;
 use crate::catalog::NUMERIC;
 use crate::connection::{Connection, list, parsed};
-use crate::fault::{Fault, PgResult, Stop, Waiting};
+use crate::fault::{Fault, PgResult, Stop};
 use crate::message::Cell;
 
 /// How many of the last emitted transactions are checked to be visible to a scan.

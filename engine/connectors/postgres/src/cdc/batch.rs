@@ -6,10 +6,10 @@ use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::{Rejected, SourceBatch};
+use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::{FieldSet, Kind};
 use tiderace_connect::format::rejected;
 
-use super::ROWS;
 use super::offset::Table;
 use super::options::{Origin, Settings};
 use crate::message::Cell;

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::{JobRun, SourceBatch};
+use tiderace_connect::connection::capture::Delivery;
 
 use super::batch::BATCH_BYTES_MAX;
 use super::feed::Feed;
-use super::group::{Delivery, Group, Readers, Session};
+use super::group::{Group, Readers, Session};
 use super::merge::{Merge, SENDER_TIMEOUT};
 use super::offset::{LogOffset, Offset, Phase, Table};
 use super::options::{Start, TAKE_OVER};
@@ -266,8 +267,8 @@ impl Lane {
     fn advance(&mut self, update: Option<Update<'_>>) -> Vec<Delivery> {
         let members = 0..self.outs.len();
         let Some(Update { rows, offset, has_new_tables }) = update else {
-            let phase = self.offset.as_ref().map_or(Phase::Snapshot, |offset| offset.log.phase);
-            return members.map(|_| Delivery { rows: Vec::new(), entries: Vec::new(), phase }).collect();
+            let is_snapshot_complete = self.offset.as_ref().is_some_and(|offset| offset.log.phase == Phase::Log);
+            return members.map(|_| Delivery { rows: Vec::new(), entries: Vec::new(), is_snapshot_complete }).collect();
         };
 
         let phase = offset.log.phase;
@@ -292,7 +293,9 @@ impl Lane {
             }
         }
 
-        offset.entries(&with_tables).map(|entries| Delivery { rows: rows.next().unwrap_or_default(), entries, phase }).collect()
+        let is_snapshot_complete = phase == Phase::Log;
+        let delivery = |entries| Delivery { rows: rows.next().unwrap_or_default(), entries, is_snapshot_complete };
+        offset.entries(&with_tables).map(delivery).collect()
     }
 
     /// Opens the replication connection, and checks that the server has all changes that the lane needs.

@@ -5,14 +5,13 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
-use serde_json::Value;
 use tiderace_base::error::Result;
-use tiderace_connect::connect::SourceBatch;
+use tiderace_connect::connection::Waiting;
+use tiderace_connect::connection::capture::Delivery;
 
 use super::feed::{self, Feed};
-use super::offset::{Offset, Phase};
+use super::offset::Offset;
 use super::options::Settings;
-use crate::fault::Waiting;
 
 /// State shared by the sources and the capture's thread.
 #[derive(Debug)]
@@ -51,15 +50,7 @@ pub struct Session {
     pub outcome: OnceLock<Result<()>>,
 }
 
-/// One source's rows of whole transactions, and its position after them. Every source of the group gets every delivery.
-#[derive(Debug)]
-pub struct Delivery {
-    pub rows: Vec<SourceBatch>,
-    pub entries: Vec<(u64, Value)>,
-    pub phase: Phase,
-}
-
-/// The stored offset of a feed's readers, and their queues by member.
+/// The stored offset of a feed's readers, and their queues by member. Every source of the group gets every delivery.
 pub type Readers = (Option<Offset>, Vec<SyncSender<Delivery>>);
 
 impl Group {

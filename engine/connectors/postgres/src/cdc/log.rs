@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::Waiting;
 
 use super::audit::{self, Audit, Recent, Scanned};
 use super::batch::{BATCH_ROWS, Batch};
@@ -19,7 +20,7 @@ use super::rewrite;
 use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
 use super::snapshot::{column, ranges_of, typed};
 use crate::connection::{Connection, Row, list};
-use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
+use crate::fault::{Fault, PgResult, Stop, pause};
 use crate::message::Cell;
 
 pub struct Log {

@@ -32,7 +32,6 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{
     AnySource, CheckpointListener, ConnectorSpec, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource,
     Position, ReplicationSlot, Resumable, Slot, SourceCapabilities, SourceReader,
@@ -44,7 +43,6 @@ use offset::LogOffset;
 pub use offset::Offset;
 pub use options::{ONLY_OWN_ROWS, RUNTIME_OPTIONS, is_upsert};
 use options::{Origin, Settings, Start};
-use reader::Reader;
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "postgres-cdc",
@@ -63,11 +61,6 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     sink: None,
     metadata: options::METADATA,
 };
-
-/// The split of all rows.
-const ROWS: SplitId = SplitId(0);
-/// A split without rows. It holds the watermark until the hand-over ends, since the snapshot isn't ordered by time.
-const SNAPSHOT: SplitId = SplitId(1);
 
 #[derive(Debug)]
 struct CdcSource {
@@ -150,7 +143,7 @@ impl PlannedSource for CdcSource {
             return Ok(Box::new(NoRows));
         }
         let membership = self.membership();
-        Ok(Box::new(Reader::open(membership, Offset::read(position, membership.member)?)?))
+        reader::open(membership, Offset::read(position, membership.member)?)
     }
 }
 

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::Waiting;
 
 use super::offset::{LogOffset, Table, lsn_text, parse_lsn};
 use super::options::{Origin, Settings, Start};
 use crate::catalog::{attributes, find, named};
 use crate::connection::{Connection, list, literal, parsed};
-use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
+use crate::fault::{Fault, PgResult, Stop, pause};
 
 /// The maximum number of tables that the names of one source may match.
 const TABLES_MAX: usize = 1024;

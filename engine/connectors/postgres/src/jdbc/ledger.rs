@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::{RunCheckpoints, SinkCapabilities};
 
@@ -12,7 +13,7 @@ use super::ordered::Stages;
 use super::refusals::Refusals;
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal, parsed, refusal};
-use crate::fault::{Fault, PgResult, TICK};
+use crate::fault::{PgResult, TICK};
 use crate::server::Server;
 
 /// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
@@ -134,10 +135,6 @@ pub fn forgive_losses(connection: &mut Connection, table: &str, sink: &str, chec
     ))
 }
 
-fn mismatch(message: String) -> Fault {
-    Diagnostic::new(Code::CommitMismatch, message).into()
-}
-
 impl Ledger {
     /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits, or end them.
     ///
@@ -164,41 +161,36 @@ impl Ledger {
         }
         connection.execute(BEGIN)?;
 
-        let owner = this.lock(connection, checkpoints.version)?.1;
-        if let Some(run) = run.filter(|run| !is_new && *run < owner >> RUN_SHIFT) {
-            return Err(mismatch(format!("run {} has taken over ({id}) in {table}; this is run {run}", owner >> RUN_SHIFT)));
-        }
+        let later_run = |owner: u64| {
+            let other = owner >> RUN_SHIFT;
+            run.filter(|run| !is_new && *run < other).map(|_| Rival::Run(other))
+        };
+        let (_, owner) = this.lock(connection, resumed, later_run)?;
 
         this.owner = (run.unwrap_or(0) << RUN_SHIFT) | ((owner + 1) % (1 << RUN_SHIFT));
         connection.execute(&format!("UPDATE {table} SET owner = {} WHERE (job, sink) = ({id}); COMMIT", this.owner))?;
         Ok(this)
     }
 
-    /// Locks the row for a job that is at `version`; returns its checkpoint and owner.
-    fn lock(&self, connection: &mut Connection, version: u64) -> PgResult<(u64, u64)> {
+    /// Locks the row, and returns the verdict on checkpoint `version` and the row's owner. `rival` judges that owner.
+    fn lock(&self, connection: &mut Connection, version: u64, rival: impl Fn(u64) -> Option<Rival>) -> PgResult<(Verdict, u64)> {
         let Self { table, id, .. } = self;
-        let found =
-            connection.rows(&format!("SELECT checkpoint, owner FROM {table} WHERE (job, sink) = ({id}) FOR UPDATE"))?.pop();
-        let [checkpoint, owner] = found.ok_or_else(|| {
-            mismatch(format!("{table} has no row for ({id}): the row was deleted, or this is a different database"))
-        })?;
-        let checkpoint = parsed::<u64>(&checkpoint)?;
-        let sent = self.outbox.sent()?;
-        let has = format!("{table} has checkpoint {checkpoint} for ({id})");
-        if checkpoint > version {
-            return Err(mismatch(format!(
-                "{has}, but the job is at {version}: its checkpoint directory is an old copy, or a second process is running"
-            )));
-        }
+        let query = format!("SELECT checkpoint, owner FROM {table} WHERE (job, sink) = ({id}) FOR UPDATE");
+        let (record, owner) = match connection.rows(&query)?.pop() {
+            Some([checkpoint, owner]) => {
+                let owner = parsed(&owner)?;
+                (Some(Record { rival: rival(owner), ..Record::at(parsed(&checkpoint)?) }), owner)
+            }
+            None => (None, 0),
+        };
 
-        if checkpoint < sent {
-            let message = format!("{has}, but {sent} was committed: the database was restored to an earlier state");
-            return Err(Diagnostic::new(Code::CommitMismatch, message)
-                .hint("fill its tables again with `tiderace resync`")
-                .into());
+        // A start repeats the last two commits, so the database may have the one after this. A start also adds a row that may be
+        // missing, before it locks it.
+        let history = History { sent: self.outbox.sent()?, newest: version.max(self.resumed), stage: Stage::Claimed };
+        match exactly_once::decide(record, history, version) {
+            Ok(verdict) => Ok((verdict, owner)),
+            Err(refusal) => Err(refusal.diagnose(Code::CommitMismatch, format_args!("the row ({id}) of {table}")).into()),
         }
-
-        Ok((checkpoint, parsed(&owner)?))
     }
 
     fn each_block(&self, pieces: &[String], mut each: impl FnMut(&[u8]) -> PgResult<()>) -> PgResult<()> {
@@ -247,27 +239,25 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
             let at = refused.len();
             refused.push(0);
 
-            // A start repeats the last two commits, so the database may have the one after this.
-            let (checkpoint, owner) = ledger.lock(connection, version.max(ledger.resumed))?;
-            if owner != ledger.owner {
-                return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
+            let (verdict, _) = ledger.lock(connection, version, |owner| (owner != ledger.owner).then_some(Rival::Process))?;
+            if verdict == Verdict::Skip {
+                continue;
             }
 
-            if let Some(stamp) = stamp.as_ref().filter(|_| checkpoint < version) {
+            if let Some(stamp) = stamp {
                 connection.execute(stamp)?;
             }
 
-            if checkpoint < version && is_ordered {
+            if is_ordered {
                 ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
                 if SinkCapabilities::is_replacement(pieces) {
                     stages.delete_other_rows(connection, at, refusals, target)?;
                 }
-            } else if checkpoint < version {
+            } else {
                 ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
             }
 
-            let checkpoint = checkpoint.max(version);
-            connection.execute(&format!("UPDATE {table} SET checkpoint = {checkpoint} WHERE (job, sink) = ({id})"))?;
+            connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
         }
 
         for (at, rows) in stages.apply(connection)? {

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, Weak};
 use tiderace_base::error::{Code, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::{Generation, JobRun};
+use tiderace_connect::connection::Retry;
 
 use super::refusals::advised;
 use super::sink::Settings;
 use crate::connection::Connection;
-use crate::fault::{Fault, PgResult, Stop, pause};
+use crate::fault::{PgResult, Stop};
 use crate::server::Server;
 
 /// Holds the connection while nobody uses it.
@@ -61,22 +62,12 @@ impl Link {
     /// Retries a transaction until the server has confirmed it.
     pub fn persist<T>(&self, transaction: impl Fn(&mut Connection) -> PgResult<T>) -> Result<T> {
         let Settings { server, waiting, delivery, .. } = &*self.settings;
-        let mut failures = 0;
-        loop {
-            let paused = match self.take().and_then(|mut connection| Ok((transaction(&mut connection)?, connection))) {
-                Ok((answer, connection)) => {
-                    self.keep(connection);
-                    waiting.set(None);
-                    return Ok(answer);
-                }
-                Err(Fault::Unavailable(why)) if u64::from(failures) < delivery.retries_max => {
-                    waiting.set(Some(format!("{server}: {why}")));
-                    pause(failures, &self.stop)
-                }
-                Err(fault) => Err(fault),
-            };
-            paused.map_err(|fault| advised(fault, |fault| fault.diagnose(server, Code::SinkUnavailable)))?;
-            failures += 1;
+        let retry = Retry { server, waiting, retries_max: delivery.retries_max, is_cancelled: &*self.stop };
+        let mut kept = lock(&self.kept).take().map(|connection| connection.reporting_to(waiting));
+        let answer = retry.run_connected(&mut kept, || self.take(), transaction);
+        if let Some(connection) = kept {
+            self.keep(connection);
         }
+        answer.map_err(|fault| advised(fault, |fault| fault.diagnose(server, Code::SinkUnavailable)))
     }
 }

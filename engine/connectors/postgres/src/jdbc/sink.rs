@@ -16,6 +16,7 @@ use tiderace_connect::connect::{
     ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
     SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
 };
+use tiderace_connect::connection::Waiting;
 
 use super::block::{Block, Target};
 use super::columns::{Columns, Conversion};
@@ -31,7 +32,7 @@ use super::refusals::Refusals;
 use super::stamps::Stamps;
 use crate::catalog::full_name;
 use crate::connection::Connection;
-use crate::fault::{PgResult, Stop, Waiting};
+use crate::fault::{PgResult, Stop};
 use crate::server::{Preference, Server};
 
 #[derive(Debug)]

@@ -119,7 +119,7 @@ fn a_crash_at_each_step_leaves_each_row_once() {
     assert!(start(at("j", "b", 3)).unwrap_err().message.contains("restored to an earlier state"));
 
     server.sql("DELETE FROM tiderace_commits");
-    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("has no row"));
+    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("a different database"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod commit;
+mod exactly_once;
 mod fence;
 #[path = "../../../../tests/it/worker_connectors/group.rs"]
 mod group;
@@ -13,4 +14,6 @@ mod oracle;
 mod proxy;
 mod scenarios;
 mod server;
+#[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 mod workers;

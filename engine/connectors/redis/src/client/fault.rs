@@ -4,6 +4,7 @@ use std::io;
 
 use redis::ServerError;
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connection::{Classify, Outage};
 
 use super::Server;
 
@@ -23,6 +24,12 @@ pub(crate) enum Fault {
     Refused { why: String, hint: &'static str },
     /// The job can't continue.
     Job(Diagnostic),
+}
+
+impl Classify for Fault {
+    fn outage(&self) -> Option<Outage<'_>> {
+        if let Self::Unavailable(why) = self { Some(Outage::new(why)) } else { None }
+    }
 }
 
 impl From<Diagnostic> for Fault {

@@ -4,13 +4,10 @@ mod commands;
 mod connection;
 mod fault;
 mod server;
-mod socket;
 mod tls;
 mod url;
-mod wait;
 
 pub(crate) use commands::Commands;
 pub(crate) use connection::{Connection, array, checked, text};
 pub(crate) use fault::{Attempt, Fault};
 pub(crate) use server::Server;
-pub(crate) use wait::{Waiter, Waiting};

@@ -1,18 +1,22 @@
 //! Finds the server, directly or through Sentinel, and logs in.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Value;
 use rustls::StreamOwned;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::{Options, Secrets};
+use tiderace_connect::connection::{Monitor, Socket};
 
-use super::socket::Socket;
 use super::tls::Tls;
 use super::url::{Address, Login, Url};
-use super::{Attempt, Connection, Fault, Waiter, array, text};
+use super::{Attempt, Connection, Fault, array, text};
 use crate::options::{PASSWORD, SENTINEL_MASTER, SENTINEL_PASSWORD, SENTINEL_USERNAME, TIMEOUT, URL, USERNAME};
+
+/// Connecting can't be cancelled, so it gets a shorter timeout.
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 const DEFAULT_PORT: u16 = 6379;
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
@@ -79,12 +83,14 @@ impl Server {
     }
 
     /// Resolves the address again each time, so that a retry follows a failover.
-    pub(crate) fn connect(&self, waiter: &Waiter, needs_primary: bool) -> Attempt<Connection> {
+    pub(crate) fn connect(&self, monitor: &Arc<Monitor>, needs_primary: bool) -> Attempt<Connection> {
         let mut failure = None;
         for address in &self.url.addresses {
             let opened = match &self.sentinel {
-                Some(sentinel) => self.find_primary(address, sentinel, waiter).and_then(|found| self.open(&found, waiter, true)),
-                None => self.open(address, waiter, needs_primary),
+                Some(sentinel) => {
+                    self.find_primary(address, sentinel, monitor).and_then(|found| self.open(&found, monitor, true))
+                }
+                None => self.open(address, monitor, needs_primary),
             };
             match opened {
                 Ok(connection) => return Ok(connection),
@@ -97,8 +103,8 @@ impl Server {
         Err(failure.unwrap_or_else(|| Fault::refused("the URL is unknown", "provide its secret")))
     }
 
-    fn find_primary(&self, address: &Address, sentinel: &Sentinel, waiter: &Waiter) -> Attempt<Address> {
-        let mut connection = self.log_in(address, &sentinel.login, waiter)?;
+    fn find_primary(&self, address: &Address, sentinel: &Sentinel, monitor: &Arc<Monitor>) -> Attempt<Address> {
+        let mut connection = self.log_in(address, &sentinel.login, monitor)?;
         let reply = connection.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &sentinel.master])?;
         if reply == Value::Nil {
             return Err(Fault::Unavailable(format!("the Sentinel at {address} does not monitor that name")));
@@ -108,8 +114,8 @@ impl Server {
         parse(&array(reply)?).ok_or_else(Fault::protocol)
     }
 
-    fn open(&self, address: &Address, waiter: &Waiter, needs_primary: bool) -> Attempt<Connection> {
-        let mut connection = self.log_in(address, &self.url.login, waiter)?;
+    fn open(&self, address: &Address, monitor: &Arc<Monitor>, needs_primary: bool) -> Attempt<Connection> {
+        let mut connection = self.log_in(address, &self.url.login, monitor)?;
         // Unlike INFO and ROLE, HELLO needs no permission.
         let hello = connection.call_optional(&["HELLO", "2"])?.map(array).transpose()?.unwrap_or_default();
 
@@ -129,8 +135,9 @@ impl Server {
         Ok(connection)
     }
 
-    fn log_in(&self, address: &Address, login: &Login, waiter: &Waiter) -> Attempt<Connection> {
-        let socket = Socket::open(address, self.timeout, waiter)?;
+    fn log_in(&self, address: &Address, login: &Login, monitor: &Arc<Monitor>) -> Attempt<Connection> {
+        let socket = Socket::open((&address.host, address.port), self.timeout.min(CONNECT_TIMEOUT_MAX), self.timeout, monitor)?;
+        let socket = socket.awaiting(format!("a response of Redis at {address}"));
         let mut connection = match &self.tls {
             Some(tls) => Connection::new(Box::new(StreamOwned::new(tls.session(&address.host)?, socket))),
             None => Connection::new(Box::new(socket)),

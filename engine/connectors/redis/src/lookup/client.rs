@@ -27,7 +27,7 @@ pub(super) struct Lookup {
 impl LookupTable for Lookup {
     fn connect(&self) -> Result<Box<dyn LookupClient>> {
         let table = self.table.clone();
-        let connection = table.server.connect(&table.waiter, false).map_err(|fault| table.diagnose(fault))?;
+        let connection = table.server.connect(&table.monitor, false).map_err(|fault| table.diagnose(fault))?;
         let decoder = table.decoders.as_ref().map(|make| make()).transpose()?;
         Ok(Box::new(Client { table, key: self.key.clone(), connection, decoder, rejected: Vec::new() }))
     }
@@ -81,7 +81,7 @@ impl LookupClient for Client {
         let stored = self.fetch(&keys).map_err(|fault| self.table.diagnose(fault))?;
         let table = &self.table;
         let layout = &self.table.layout;
-        table.waiter.waiting.set(None);
+        table.monitor.waiting.set(None);
         let values = match &mut self.decoder {
             Some(decoder) => decode::records(decoder.as_mut(), &stored)?,
             None => decode::cells(&layout.value_schema(), &stored)?,

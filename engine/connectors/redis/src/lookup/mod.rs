@@ -12,9 +12,10 @@ use tiderace_connect::connect::lookup::LookupRef;
 use tiderace_connect::connect::{
     AnySource, CoreInit, LinkedSource, LookupSource, PlannedSource, SourceCapabilities, SourceReader, SourceRef, TableSpec,
 };
+use tiderace_connect::connection::Monitor;
 use tiderace_connect::format::records::Decoders;
 
-use crate::client::{Server, Waiter};
+use crate::client::Server;
 use crate::layout::{Encoding, Layout};
 use crate::options::{OPTIONS, TTL};
 
@@ -35,7 +36,7 @@ pub(crate) fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
         Encoding::Record(format) => Some((format.decoders)(&layout.record_table(options))?),
         Encoding::Hash | Encoding::Raw => None,
     };
-    Ok(Arc::new(RedisSource(Arc::new(Table { name: spec.name.to_owned(), server, layout, decoders, waiter: Waiter::default() }))))
+    Ok(Arc::new(RedisSource(Arc::new(Table { name: spec.name.to_owned(), server, layout, decoders, monitor: Arc::default() }))))
 }
 
 fn needs_key() -> Diagnostic {
@@ -49,7 +50,7 @@ struct Table {
     server: Server,
     layout: Layout,
     decoders: Option<Decoders>,
-    waiter: Waiter,
+    monitor: Arc<Monitor>,
 }
 
 impl std::fmt::Debug for Table {

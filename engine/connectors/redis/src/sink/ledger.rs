@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage, Verdict};
 use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, WriteStamp};
 
 use super::markers::{Commit, Fence, MarkerKeys, Markers};
@@ -102,26 +103,15 @@ impl Ledger {
     }
 
     fn resume_from(&self, found: Option<Commit>, run: &JobRun) -> Attempt<Commit> {
-        let Some(version) = run.checkpoints.as_ref().map(|checkpoints| checkpoints.version) else { return self.check_loss(None) };
-        match found {
-            Some(Commit { begun, .. }) if begun > version => {
-                let message = format!(
-                    "Redis key '{}' has checkpoint {begun}, but the job is at {version}: its checkpoint directory is an old copy, or a \
-                     second process is running",
-                    self.keys.commit
-                );
-                Err(Diagnostic::new(Code::CommitMismatch, message)
-                    .hint("run one instance of the job, from its newest checkpoint")
-                    .into())
-            }
-            None if run.is_new_target() => Ok(self.completed(self.confirmed)),
-            found => self.check_loss(found),
-        }
+        let version = run.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.version);
+        let history = History { sent: self.confirmed, newest: version, stage: Stage::at_start(run) };
+        let (commit, _) = self.decide(found.filter(|_| self.has_checkpoints), None, history, version)?;
+        Ok(commit)
     }
 
     /// Fails if another run has taken over, or Redis has lost rows.
     pub(super) fn verify(&self, connection: &mut Connection) -> Attempt<()> {
-        let (found, commit) = self.watch(connection)?;
+        let (found, commit, _) = self.watch(connection, self.confirmed)?;
         if found.commit == Some(commit) && (self.fence.is_none() || found.fence == self.fence) {
             return Ok(());
         }
@@ -130,8 +120,8 @@ impl Ledger {
 
     /// Applies the rows of a batch that Redis doesn't have yet, so that a retry never takes a key back to an older value.
     pub(super) fn apply(&self, connection: &mut Connection, batch: &Batch<'_>) -> Attempt<()> {
-        let (mut found, start) = self.watch(connection)?;
-        if start.complete >= batch.number {
+        let (mut found, start, verdict) = self.watch(connection, batch.number)?;
+        if verdict == Verdict::Skip {
             // WAIT only covers the writes of its own connection.
             return self.write(connection, found, Commands::default(), start, None);
         }
@@ -144,7 +134,7 @@ impl Ledger {
             if rows >= commit.applied_rows + TRANSACTION_ROWS_MAX as u64 || commands.bytes.len() >= TRANSACTION_BYTES_MAX {
                 commit.applied_rows = rows;
                 self.write(connection, found, std::mem::take(&mut commands), commit, batch.stamp)?;
-                found = self.watch(connection)?.0;
+                found = self.watch(connection, batch.number)?.0;
                 if found.commit != Some(commit) {
                     return Err(interrupted());
                 }
@@ -166,7 +156,7 @@ impl Ledger {
             commit.applied_rows = rows;
             let mut apply = |connection: &mut Connection, commands| {
                 self.write(connection, found, commands, commit, batch.stamp)?;
-                found = self.watch(connection)?.0;
+                found = self.watch(connection, batch.number)?.0;
                 if found.commit == Some(commit) { Ok(()) } else { Err(interrupted()) }
             };
             apply(connection, std::mem::take(&mut commands))?;
@@ -176,19 +166,21 @@ impl Ledger {
         self.write(connection, found, commands, self.completed(batch.number), batch.stamp)
     }
 
-    /// Returns the markers as they are, and the commit record to continue from.
-    fn watch(&self, connection: &mut Connection) -> Attempt<(Markers, Commit)> {
+    /// Returns the markers as they are, the commit record to continue from, and the verdict on batch `number`.
+    fn watch(&self, connection: &mut Connection, number: u64) -> Attempt<(Markers, Commit, Verdict)> {
         let found = self.keys.watch(connection)?;
         let is_successor = |token: u64, predecessor: Option<u64>| token != self.token && Some(token) != predecessor;
         if self.fence.and(found.fence).is_some_and(|fence| is_successor(fence.token, self.replaced.fence.map(|old| old.token))) {
             return Err(superseded(&self.keys.fence));
         }
-        if found.commit.is_some_and(|commit| is_successor(commit.owner, self.replaced.commit.map(|old| old.owner))) {
-            return Err(superseded(&self.keys.commit));
-        }
 
-        let commit = found.commit.filter(|commit| self.has_checkpoints || commit.owner == self.token);
-        Ok((found, self.check_loss(commit)?))
+        let is_taken = found.commit.is_some_and(|commit| is_successor(commit.owner, self.replaced.commit.map(|old| old.owner)));
+        let commit = found.commit.filter(|commit| self.has_checkpoints || commit.owner == self.token || is_taken);
+
+        // The claim has found the record no newer than the job, and nobody else has written it since.
+        let history = History { sent: self.confirmed, newest: u64::MAX, stage: Stage::Unclaimed };
+        let (commit, verdict) = self.decide(commit, is_taken.then_some(Rival::Process), history, number)?;
+        Ok((found, commit, verdict))
     }
 
     fn write(
@@ -203,38 +195,50 @@ impl Ledger {
         let fence = self.fence.filter(|_| self.fence != found.fence);
         let stamp = stamp.filter(|_| stamp > found.stamp);
         let markers = Markers { commit: Some(commit), fence, stamp };
-        if self.keys.write(connection, commands, markers)? { Ok(()) } else { self.watch(connection).and(Err(interrupted())) }
+        if self.keys.write(connection, commands, markers)? {
+            Ok(())
+        } else {
+            self.watch(connection, commit.begun).and(Err(interrupted()))
+        }
     }
 
     fn completed(&self, number: u64) -> Commit {
         Commit { owner: self.token, complete: number, begun: number, applied_rows: 0 }
     }
 
-    fn check_loss(&self, found: Option<Commit>) -> Attempt<Commit> {
-        let commit = Commit { owner: self.token, ..found.unwrap_or_default() };
-        if commit.complete >= self.confirmed {
-            return Ok(commit);
-        }
-
-        let state = match found {
-            Some(_) => {
-                format!("has commit {} instead of {}, as after a crash, a failover or a restore", commit.complete, self.confirmed)
+    /// Returns the commit record to continue from, and the verdict on batch `number`.
+    fn decide(&self, found: Option<Commit>, rival: Option<Rival>, history: History, number: u64) -> Attempt<(Commit, Verdict)> {
+        let record = found.map(|commit| Record { complete: commit.complete, begun: commit.begun, rival });
+        let refusal = match exactly_once::decide(record, history, number) {
+            Ok(verdict) => {
+                let commit = found.unwrap_or_else(|| self.completed(self.confirmed));
+                return Ok((Commit { owner: self.token, ..commit }, verdict));
             }
-            None => "is missing, so the database was emptied or is a different one".to_owned(),
+            Err(refusal) => refusal,
         };
 
-        let message = format!("{} has lost rows that the job wrote: key '{}' {state}", self.settings.server, self.keys.commit);
+        let place = format!("key '{}' of {}", self.keys.commit, self.settings.server);
+        match refusal {
+            Refusal::TakenOver(_) => Err(refusal.diagnose(Code::SinkFenced, place).into()),
+            Refusal::OldCopy { .. } => Err(refusal.diagnose(Code::CommitMismatch, place).into()),
+            Refusal::LostCommit { .. } => {
+                self.accept_loss(refusal.diagnose(Code::CommitMismatch, place))?;
+                self.decide(Some(self.completed(self.confirmed)), None, History { newest: u64::MAX, ..history }, number)
+            }
+        }
+    }
+
+    fn accept_loss(&self, loss: Diagnostic) -> Result<()> {
         if self.settings.allows_loss || self.settings.accepted_loss == Some(self.confirmed) {
-            tracing::warn!(sink = self.settings.name, code = %Code::CommitMismatch, "{message}");
-            return Ok(self.completed(self.confirmed));
+            tracing::warn!(sink = self.settings.name, code = %loss.code, "{}", loss.message);
+            return Ok(());
         }
 
-        let hint = format!(
+        Err(loss.hint(format!(
             "write the keys again with `tiderace resync`, or delete them and run the job without its state; or, to continue with \
              missing or outdated keys, set '{ACCEPT_LOSS}' = '{}'",
             self.confirmed
-        );
-        Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
+        )))
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::{ACCEPT_LOSS, PARTIAL_COMMITS, TableSpec};
+use tiderace_connect::connection::Waiting;
 use tiderace_connect::format::records::Encoders;
 
-use crate::client::{Server, Waiting};
+use crate::client::Server;
 use crate::layout::{Encoding, Layout};
 use crate::options::{ALLOW_LOSS, FENCING, REPLICAS, RETRIES, TTL};
 

@@ -3,6 +3,7 @@
 
 mod commits;
 mod connections;
+mod exactly_once;
 mod job;
 mod lookups;
 mod options;
@@ -11,4 +12,6 @@ mod outages;
 mod proxy;
 mod resync;
 mod server;
+#[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 mod writes;

@@ -114,7 +114,7 @@ fn a_job_without_checkpoints_notices_a_restart_from_an_old_snapshot() {
         server.run(then);
     }
     server.script("restart --appendonly no");
-    assert_fails(job.finish(), "TR-3274", "has commit 1 instead of");
+    assert_fails(job.finish(), "TR-3274", "ends at checkpoint 1");
 }
 
 #[test]

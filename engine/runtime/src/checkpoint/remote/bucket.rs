@@ -145,6 +145,24 @@ impl<'a> Bucket<'a> {
         self.retry(|| block_on(self.store.folders())).map_err(|error| self.failed(&error))
     }
 
+    /// Whether there is an object at any depth. With Azure's hierarchical namespace, folders stay when their files are removed.
+    pub(crate) fn has_files(&self) -> Result<bool> {
+        let mut unvisited = vec![self.clone()];
+        while let Some(bucket) = unvisited.pop() {
+            if !bucket.list()?.is_empty() {
+                return Ok(true);
+            }
+
+            for name in bucket.folders()? {
+                match bucket.folder(&name) {
+                    Some(folder) if service_of(&self.url) == Service::Azure => unvisited.push(folder),
+                    _ => return Ok(true),
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Also shows that objects can be written and removed.
     pub(crate) fn check_conditional_writes(&self) -> Result<()> {
         self.retry(|| block_on(self.store.check_conditional_writes())).map_err(|error| match error {

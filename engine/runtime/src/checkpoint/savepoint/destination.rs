@@ -29,7 +29,7 @@ impl<'a> SavepointDestination<'a> {
         let bucket = is_remote(location).then(|| Bucket::open(location, Code::SavepointFailed, say)).transpose()?;
         let this = Self { location: location.to_owned(), bucket, say };
         let is_inside = match &this.bucket {
-            Some(bucket) if !bucket.connect()?.is_empty() || !bucket.folders()?.is_empty() => return Err(this.exists()),
+            Some(bucket) if !bucket.connect()?.is_empty() || bucket.has_files()? => return Err(this.exists()),
             Some(_) => location.starts_with(checkpoints),
             None if location.symlink_metadata().is_ok() => return Err(this.exists()),
             None => {

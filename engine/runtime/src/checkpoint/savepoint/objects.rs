@@ -93,7 +93,7 @@ pub fn upload_savepoint(location: &Path, owner: &str, outline: &Outline, open: O
         remove(&bucket, &earlier.files, UNFINISHED_FILE)?;
     }
 
-    if !bucket.list()?.is_empty() || !bucket.folders()?.is_empty() {
+    if bucket.has_files()? {
         return Err(exists(bucket.url()));
     }
 

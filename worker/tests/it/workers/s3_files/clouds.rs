@@ -1,9 +1,11 @@
 //! Files, lakes, checkpoints and savepoints on the emulators of Google Cloud Storage and Azure, with lost answers.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::sync::Mutex;
 
+use percent_encoding::percent_decode_str;
+use reqwest::Url;
 use rustix::process::Signal;
 
 use super::{Bucket, Fault, Proxy};
@@ -15,15 +17,44 @@ const AZURE: &str = "abfss://tiderace@tide.dfs.core.windows.net";
 
 /// Loses the first answer to each conditional write, and to the completion of each upload in parts.
 fn start(root: &str) -> Option<(Bucket, Proxy)> {
-    let server = Service::if_available(if root == GCS { "gcs" } else { "azurite" })?;
-    let mut site = Site::new();
     let seen = Mutex::new(HashSet::new());
-    let proxy = Proxy::start(&server.url(), move |request| {
+    start_behind(root, move |request| {
         let is_decisive =
             ["if-none-match", "x-goog-if-generation-match", "comp=blocklist"].iter().any(|text| request.contains(text))
                 || request.starts_with("POST") && request.contains("uploadId");
         (is_decisive && seen.lock().unwrap().insert(request.split([' ', '?']).nth(1)?.to_owned())).then_some(Fault::Cut)
-    });
+    })
+}
+
+/// Adds what Microsoft documents of a hierarchical namespace to Azurite: no name ends with a dot, nothing can be listed below a
+/// file, and directories stay when their files are deleted.
+fn start_with_directories() -> Option<(Bucket, Proxy)> {
+    let written = Mutex::new(BTreeSet::<String>::new());
+    start_behind(AZURE, move |request| {
+        let url = Url::parse(&format!("http://localhost{}", request.split(' ').nth(1)?)).unwrap();
+        let parameter = |name| url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned());
+        let mut written = written.lock().unwrap();
+        if request.starts_with("PUT") {
+            let name = percent_decode_str(url.path().strip_prefix("/tide/tiderace/")?).decode_utf8().unwrap();
+            written.insert(name.to_string());
+            return name.split('/').any(|part| part.ends_with('.')).then_some(Fault::Refuse);
+        }
+
+        let prefix = parameter("prefix")?;
+        if written.iter().any(|file| prefix.trim_end_matches('/').starts_with(&format!("{file}/"))) {
+            return Some(Fault::Refuse);
+        }
+
+        parameter("delimiter")?;
+        let directory = |file: &String| Some(format!("{prefix}{}/", file.strip_prefix(&prefix)?.split_once('/')?.0));
+        Some(Fault::ListDirectories(BTreeSet::from_iter(written.iter().filter_map(directory)).into_iter().collect()))
+    })
+}
+
+fn start_behind(root: &str, fault: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) -> Option<(Bucket, Proxy)> {
+    let server = Service::if_available(if root == GCS { "gcs" } else { "azurite" })?;
+    let mut site = Site::new();
+    let proxy = Proxy::start(&server.url(), fault);
 
     site.environment = vec![
         ("STORAGE_EMULATOR_HOST", proxy.endpoint()),
@@ -137,4 +168,37 @@ fn the_example_logs_in_with_a_signature_and_wrong_logins_are_explained() {
 
     let mixed = example.replace("'format'", "'s3.region' = 'eu', 'format'");
     bucket.run(&mixed, "-D container=tiderace -D account=tide").fails_with(&["only to a path that starts with s3://"]);
+}
+
+#[test]
+fn a_hierarchical_namespace_takes_values_with_a_final_dot_and_a_single_file_is_read() {
+    let Some((bucket, _proxy)) = start_with_directories() else { return };
+    for (table, options) in [
+        ("f", format!("connector = 'filesystem', path = '{AZURE}/default_database/f', format = 'json'")),
+        ("d", format!("connector = 'delta', 'table-path' = '{AZURE}/default_database/d'")),
+        ("i", format!("connector = 'iceberg', 'catalog-type' = 'hadoop', warehouse = '{AZURE}', 'catalog-table' = 'i'")),
+    ] {
+        let create = format!("CREATE TABLE t (id INT, firm STRING) PARTITIONED BY (firm) WITH ({options});");
+        bucket.run(&format!("{create} INSERT INTO t VALUES (1, 'Inc.'), (2, 'Inc')"), super::RESUMABLE).succeeds();
+        let rows = bucket.query(&format!("SELECT id, firm FROM '{AZURE}/default_database/{table}' ORDER BY id"));
+        assert_eq!(rows, ["1,Inc.", "2,Inc"], "{table}");
+    }
+
+    let options = format!("connector = 'filesystem', path = '{AZURE}/default_database/f/firm=Inc', format = 'json'");
+    let file = format!("CREATE TABLE f (id INT, url STRING METADATA FROM 'file.path') WITH ({options}); SELECT url FROM f");
+    assert_eq!(bucket.query(&format!("SELECT id FROM '{}'", bucket.query(&file).concat())), ["2"]);
+}
+
+#[test]
+fn the_empty_directories_of_a_deleted_savepoint_leave_its_name_free() {
+    let Some((Bucket { server: _server, mut site, .. }, _proxy)) = start_with_directories() else { return };
+    let mut job = site.start("run job.sql --cores 1 --checkpoint-dir state");
+    site.advance(&mut job, "out");
+    job.stop();
+
+    let save = format!("savepoint state {AZURE}/nightly");
+    site.start(&save).succeeds();
+    site.start(&save).fails_with(&["already exists"]);
+    site.start(&format!("snapshot-delete {AZURE}/nightly --termination-log ended")).succeeds();
+    site.start(&save).succeeds();
 }

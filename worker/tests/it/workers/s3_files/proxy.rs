@@ -5,12 +5,16 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Fault {
     /// The server doesn't get the request.
     Throttle,
     /// The server handles the request, but only half of its response arrives.
     Cut,
+    /// The server doesn't get the request, which is answered with 400.
+    Refuse,
+    /// The answer to a listing of Azure's also has these empty directories.
+    ListDirectories(Vec<String>),
 }
 
 /// It listens until the tests end.
@@ -56,13 +60,32 @@ fn forward(mut client: &TcpStream, server: SocketAddr, fault: &dyn Fn(&str) -> O
     request.read_exact(&mut body)?;
 
     let fault = fault(&head);
-    if fault == Some(Fault::Throttle) {
-        return client.write_all(b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    let mut refuse =
+        |status| client.write_all(format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").as_bytes());
+    match fault {
+        Some(Fault::Throttle) => return refuse("503 Slow Down"),
+        Some(Fault::Refuse) => return refuse("400 Bad Request"),
+        _ => {}
     }
 
     let mut server = TcpStream::connect(server)?;
     let mut response = Vec::new();
     server.write_all(&[head.trim_end().as_bytes(), b"\r\nconnection: close\r\n\r\n", &body].concat())?;
     server.read_to_end(&mut response)?;
-    client.write_all(&response[..response.len() / if fault.is_some() { 2 } else { 1 }])
+    match fault {
+        Some(Fault::Cut) => response.truncate(response.len() / 2),
+        Some(Fault::ListDirectories(names)) => response = with_directories(&String::from_utf8_lossy(&response), &names).into(),
+        _ => {}
+    }
+    client.write_all(&response)
+}
+
+fn with_directories(response: &str, names: &[String]) -> String {
+    const END: &str = "</EnumerationResults>";
+
+    let listing = &response[response.find("<EnumerationResults").unwrap()..response.find(END).unwrap()];
+    let entries = names.iter().map(|name| format!("<BlobPrefix><Name>{name}</Name></BlobPrefix>"));
+    let added = String::from_iter(entries.filter(|entry| !listing.contains(entry)));
+    let body = listing.replace("<Blobs/>", "<Blobs></Blobs>").replace("</Blobs>", &format!("{added}</Blobs>")) + END;
+    format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }

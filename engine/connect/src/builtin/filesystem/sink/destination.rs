@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 
 use crate::builtin::filesystem::part::PartFile;
+use crate::connect::exactly_once::{self, History, Record, Stage};
 use crate::connect::{ConnectorStatus, JobRun, RunCheckpoints};
 use crate::error::{Code, Diagnostic, Result};
 
@@ -55,17 +56,11 @@ pub(super) fn version_of(name: &str) -> Option<u64> {
 /// Refuses to resume from a checkpoint that is older than the job's `newest` published one, such as a restored backup. `prefix`
 /// is a glob for the start of the names of the job's files.
 pub(super) fn check_published(root: &Path, prefix: &str, newest: u64, version: u64) -> Result<()> {
-    if newest <= version {
-        return Ok(());
-    }
+    // Readers may move files away, so the folder tells nothing of a loss.
+    let history = History { sent: 0, newest: version, stage: Stage::Unclaimed };
+    let Err(refusal) = exactly_once::decide(Some(Record::at(newest)), history, version) else { return Ok(()) };
 
-    let message = format!(
-        "folder '{}' has files of checkpoint {newest}, but the job resumes from checkpoint {version}: its checkpoint directory \
-         is an old copy, and rows would be written twice",
-        root.display()
-    );
-
-    Err(Diagnostic::new(Code::SinkFenced, message).hint(format!(
+    Err(refusal.diagnose(Code::SinkFenced, format_args!("folder '{}'", root.display())).hint(format!(
         "use the newest checkpoint directory; if it is lost, move the files '{prefix}*-vN*' with N above {version} out of the \
          folder, and the job writes their rows again"
     )))

@@ -30,7 +30,7 @@ use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
 use crate::format::{FormatKind, TableFormat};
 use crate::ids::Epoch;
-use crate::s3::Access;
+use crate::s3::{Access, Service};
 use crate::time::Watermark;
 
 /// The planned sink; see [`super::SPEC`].
@@ -360,8 +360,10 @@ impl Writer {
     fn write_part(&mut self, values: &[Option<String>], rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         let shared = Arc::clone(&self.shared);
         let mut folder = shared.destination.root().to_owned();
+        let is_on_azure = Service::of_canonical_url(&folder.to_string_lossy()) == Some(Service::Azure);
+        let escape = if is_on_azure { partition::escape_for_azure } else { partition::escape };
         for (name, value) in shared.partition_names.iter().zip(values) {
-            let value = value.as_deref().filter(|v| !v.is_empty()).map_or_else(|| shared.default_name.clone(), partition::escape);
+            let value = value.as_deref().filter(|v| !v.is_empty()).map_or_else(|| shared.default_name.clone(), escape);
             folder.push(format!("{}={value}", partition::escape_column(name)));
         }
         self.writes += 1;

@@ -125,7 +125,7 @@ fn a_checkpoint_that_is_older_than_the_published_files_is_refused() {
         sink.commit(&parts[..2].concat()).unwrap();
 
         let error = begin("job", 9).unwrap_err();
-        assert!(error.code == Code::SinkFenced && error.message.contains("files of checkpoint 10"), "{error}");
+        assert!(error.code == Code::SinkFenced && error.message.contains("rows of checkpoint 10"), "{error}");
         assert!(begin("job", 10).is_ok() && begin("other", 0).is_ok());
 
         // As the hint advises.

@@ -1,6 +1,7 @@
 //! The sink, apart from how upserts find their rows.
 
 mod columns;
+mod exactly_once;
 mod files;
 mod recovery;
 

@@ -184,7 +184,7 @@ fn only_files_that_no_checkpoint_can_name_are_removed() {
 
         current.commit_version(3, &[held, new]).unwrap();
         neighbour.commit_version(3, &foreign).unwrap();
-        assert_fails(replaced.commit_version(3, &prepare(&replaced, [-4])), "TR-3274", "runs twice");
+        assert_fails(replaced.commit_version(3, &prepare(&replaced, [-4])), "TR-3274", "a second process");
 
         // A writer that is opened late counts from the wrong checkpoint.
         assert_eq!(current.commit_version(4, &prepare(&current, [-5])).unwrap_err().code, Code::Internal);

@@ -1,9 +1,12 @@
 //! The connector `jdbc`.
 
 mod commits;
+mod exactly_once;
 mod jobs;
 #[path = "../../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;
+#[path = "../../../../../tests/it/worker_connectors/sink_suite.rs"]
+mod sink_suite;
 
 use crate::server::Server;
 
