@@ -1,5 +1,6 @@
 //! What every checkpoint store must do.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -8,6 +9,22 @@ use tiderace_storage::{CheckpointStore, CheckpointStoreError, Created, FileName,
 
 pub fn name(text: &str) -> FileName {
     FileName::new(text).unwrap()
+}
+
+/// Waits out throttling, as a store's callers do. Cloud Storage allows one change of an object a second.
+async fn patiently<T, F>(request: impl Fn() -> F) -> Result<T, CheckpointStoreError>
+where
+    F: Future<Output = Result<T, CheckpointStoreError>>,
+{
+    const RETRIES_MAX: usize = 10;
+
+    for _ in 0..RETRIES_MAX {
+        match request().await {
+            Err(CheckpointStoreError::Failed { is_transient: true, .. }) => std::thread::sleep(std::time::Duration::from_secs(1)),
+            answer => return answer,
+        }
+    }
+    request().await
 }
 
 pub async fn conforms(store: Arc<dyn CheckpointStore>) {
@@ -35,13 +52,13 @@ pub async fn conforms(store: Arc<dyn CheckpointStore>) {
     assert_eq!(store.list("").await.unwrap(), [(two.clone(), 0), (one.clone(), 10)]);
     assert_eq!(store.list("shard-").await.unwrap(), [(one.clone(), 10)]);
 
-    store.remove(&two).await.unwrap();
-    store.remove(&two).await.unwrap();
+    patiently(|| store.remove(&two)).await.unwrap();
+    patiently(|| store.remove(&two)).await.unwrap();
     assert_eq!(store.list("").await.unwrap(), [(one.clone(), 10)]);
-    assert_eq!(store.create(&two, Bytes::from_static(b"again")).await.unwrap(), Created::Now);
+    assert_eq!(patiently(|| store.create(&two, Bytes::from_static(b"again"))).await.unwrap(), Created::Now);
 
-    store.remove(&one).await.unwrap();
-    store.remove(&two).await.unwrap();
+    patiently(|| store.remove(&one)).await.unwrap();
+    patiently(|| store.remove(&two)).await.unwrap();
 }
 
 /// Exactly one of many racing commits of a version succeeds; the others get an error.
@@ -55,7 +72,7 @@ pub async fn fences(store: Arc<dyn CheckpointStore>) {
                     let manifest = name(&format!("manifest-{version}"));
                     let text = Bytes::from(format!("{manifest} names {data}"));
                     let files = [(data.clone(), Bytes::from(vec![writer as u8; 5000]))];
-                    (data, text.clone(), publish(&*store, &files, (&manifest, text)).await)
+                    (data, text.clone(), patiently(|| publish(&*store, &files, (&manifest, text.clone()))).await)
                 })
             })
             .collect();
@@ -76,7 +93,7 @@ pub async fn fences(store: Arc<dyn CheckpointStore>) {
     }
 
     for (file, _) in store.list("").await.unwrap() {
-        store.remove(&file).await.unwrap();
+        patiently(|| store.remove(&file)).await.unwrap();
     }
 }
 
@@ -91,7 +108,7 @@ pub fn conforms_as_bucket(store: &ObjectCheckpointStore) {
     let file = name("large");
     let content: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(70_000);
     for bytes in [0, 1000, content.len()] {
-        folder.upload(&file, bytes as u64, &mut content.as_slice()).unwrap();
+        block_on(patiently(|| ready(folder.upload(&file, bytes as u64, &mut content.as_slice())))).unwrap();
         let mut copy = Vec::new();
         folder.download(&file, bytes as u64, &mut copy).unwrap();
         assert!(copy == content[..bytes], "{bytes} bytes");
@@ -100,7 +117,7 @@ pub fn conforms_as_bucket(store: &ObjectCheckpointStore) {
     assert!(folder.upload(&file, content.len() as u64 + 1, &mut content.as_slice()).is_err(), "the source is short");
     assert_eq!(block_on(folder.list("")).unwrap(), [(file.clone(), content.len() as u64)]);
     assert_eq!((block_on(store.list("")).unwrap(), block_on(store.folders()).unwrap()), (vec![], vec!["core-0".to_owned()]));
-    block_on(folder.remove_all(&[file])).unwrap();
+    block_on(patiently(|| folder.remove_all(std::slice::from_ref(&file)))).unwrap();
     assert_eq!(block_on(folder.list("")).unwrap(), []);
 }
 
