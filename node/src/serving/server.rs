@@ -72,6 +72,7 @@ impl Server {
         self.webhooks.report_epochs(views.write_listener());
 
         let status = self.status.clone();
+        self.console.set_sql(plan.shown_sql());
         self.console.set_plan(samples::plan(plan));
         self.sql.start_run(views.clone(), JobInfo::new(plan).with_status(move || lock(&status).clone()));
         *lock(&self.views) = Some(views);

@@ -11,6 +11,7 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = &files![
     "api.js",
     "camera.js",
+    "clients.js",
     "dom.js",
     "format.js",
     "graph.js",

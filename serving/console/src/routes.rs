@@ -39,6 +39,7 @@ impl Console {
     pub fn router(&self, access: Access, query: QueryFn) -> Router {
         Router::new()
             .route("/console/api/plan", get(plan))
+            .route("/console/api/sql", get(sql))
             .route("/console/api/status", get(status))
             .route("/console/api/history", get(history))
             .route("/console/api/query", post(run_query).with_state(query))
@@ -58,6 +59,10 @@ async fn require_monitor(login: Login, mut request: Request) -> Result<Request, 
 
 async fn plan(State(console): State<Console>) -> Json<Plan> {
     Json(console.lock().plan.clone())
+}
+
+async fn sql(State(console): State<Console>) -> Json<String> {
+    Json(console.lock().sql.clone())
 }
 
 async fn status(State(console): State<Console>) -> Json<Value> {

@@ -34,6 +34,12 @@ impl Console {
         self.lock().set_plan(plan, self.now_ms());
     }
 
+    /// Sets the job's SQL. It must have no secrets.
+    #[doc(hidden)]
+    pub fn set_sql(&self, sql: &str) {
+        sql.clone_into(&mut self.lock().sql);
+    }
+
     /// Adds a worker's sample.
     pub fn record(&self, sample: Sample) {
         self.lock().record(sample, self.now_ms());
@@ -64,6 +70,7 @@ impl Console {
 pub(crate) struct Store {
     job: String,
     pub plan: Plan,
+    pub sql: String,
     /// When a page last asked for the status.
     pub asked: Option<Instant>,
     /// When the plan changed, which tells an open page to load it again.

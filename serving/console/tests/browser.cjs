@@ -23,6 +23,12 @@ async function visitPages(page) {
   await page.locator(".node", { hasText: `t${MARKUP}` }).click();
   await sees(page, "#inspector h2", `t${MARKUP}`);
   assert.doesNotMatch(page.url(), /password/);
+  await sees(page, ".node-link", /^WindowAggregate for seconds$/);
+  await open(page, "sql");
+  await sees(page, "pre.sql", `CREATE TABLE \`t${MARKUP}\``);
+  await sees(page, "pre.sql", "'connector' = 'filesystem', 'path' = '…'");
+  await open(page, "clients");
+  await sees(page, "tr", /^tideraceseconds\d/);
   await open(page, "workers");
   await sees(page, ".badge", "Raft leader");
   await page.getByText("Raft follower").nth(1).waitFor();

@@ -3,6 +3,8 @@
 const LOGIN_KEY = "tiderace-login";
 const TIMEOUT_MS = 10_000;
 const HISTORY_MS = 15 * 60_000;
+/** A title names this many of a node's targets. */
+const NAMED_TARGETS = 2;
 
 export class ApiError extends Error {
   /**
@@ -42,8 +44,27 @@ async function call(path, options) {
 /** @type {(sql: string, signal?: AbortSignal) => Promise<QueryResult>} */
 export const query = (sql, signal) => call("query", { method: "POST", body: JSON.stringify({ sql }), ...(signal && { signal }) });
 
-/** @type {{ nodes: PlanNode[] }} */
-let plan = { nodes: [] };
+/** @type {(nodes: PlanNode[]) => NamedNode[]} */
+function withTitles(nodes) {
+  const own = nodes.map(({ kind, name, details }) => (kind === "Materialize" ? details[0].replace(/^view /, "") : kind === "Sink" ? name : null));
+  const targets = own.map((name) => new Set(name === null ? [] : [name]));
+  for (let id = nodes.length - 1; id >= 0; id--) {
+    // A view's rows also reach the views on top of it, but people look for a step in the nearest one.
+    const name = own[id];
+    const passed = name === null ? targets[id] : [name];
+    for (const { from } of nodes[id].inputs) for (const target of passed) targets[from].add(target);
+  }
+
+  return nodes.map((node, id) => {
+    const names = [...targets[id]].reverse();
+    const more = names.length > NAMED_TARGETS ? ` and ${names.length - NAMED_TARGETS} more` : "";
+    const step = `${node.kind} for ${names.slice(0, NAMED_TARGETS).join(", ")}${more}`;
+    return { ...node, targets: names, title: own[id] ?? (node.inputs.length === 0 || names.length === 0 ? node.name : step) };
+  });
+}
+
+/** @type {NamedNode[]} */
+let planned = [];
 let plannedMs = NaN;
 /** @type {Map<number | null, Point[]>} */
 const histories = new Map();
@@ -53,12 +74,17 @@ export async function loadModel() {
   /** @type {Status} */
   const status = await call("status");
   if (status.planned_ms !== plannedMs) {
-    plan = await call("plan");
+    /** @type {{ nodes: PlanNode[] }} */
+    const plan = await call("plan");
+    planned = withTitles(plan.nodes);
     plannedMs = status.planned_ms;
     histories.clear();
   }
-  return { ...status, nodes: status.job.nodes.map((live, id) => ({ ...plan.nodes[id], ...live, id })) };
+  return { ...status, nodes: status.job.nodes.map((live, id) => ({ ...planned[id], ...live, id })) };
 }
+
+/** @type {() => Promise<string>} */
+export const loadSql = () => call("sql");
 
 /** @param {number | null} node Null for the whole job. */
 export const historyOf = (node) => histories.get(node) ?? [];

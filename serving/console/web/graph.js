@@ -46,7 +46,7 @@ function nodeCard(node, isBottleneck, isSelected) {
   const attributes = {
     class: ["node", isBottleneck && "bottleneck", isCompact(node) && "compact"].filter(Boolean).join(" "),
     href: `#graph/${node.id}`,
-    title: [node.name, ...node.details].join("\n"),
+    title: [node.title, ...node.details].join("\n"),
     draggable: "false",
     "data-kind": node.kind,
     "aria-current": isSelected && "true",
@@ -54,8 +54,8 @@ function nodeCard(node, isBottleneck, isSelected) {
   const isSkewed = (node.skew ?? 1) >= SKEW.ratio && node.busy >= SKEW.busy;
   const flags = [isBottleneck && "Bottleneck", isSkewed && `Skew ${skew(node.skew)}`].filter(Boolean).join(" · ");
   const state = node.state !== null && html("span", "muted", bytes(node.state_bytes));
-  // People know a view by its own name rather than its node's.
-  const [title, detail] = node.kind === "Materialize" ? [node.details[0], node.name] : [node.name, node.details[0] ?? node.kind];
+  const isStep = node.title.startsWith(`${node.kind} for `);
+  const [title, detail] = isStep ? [node.kind, node.title.slice(node.kind.length + 1)] : [node.title, node.kind === "Materialize" ? "view" : node.details[0] ?? node.kind];
   const lines = isCompact(node) ? [html("span", "line muted", rate(node.rate_in))] : [
     html("span", "line muted", html("span", "detail", detail), state),
     html("span", "line", html("strong", "", rate(node.rate_in)), html("span", "muted", activity(node))),

@@ -1,11 +1,12 @@
 // Signs in, polls the worker, and draws the page that the address names: #graph, #graph/NODE, #workers and so on.
 
-import { ApiError, clearLogin, currentLogin, historyOf, loadHistory, loadModel, messageOf, setLogin } from "./api.js";
+import { ApiError, clearLogin, currentLogin, historyOf, loadHistory, loadModel, loadSql, messageOf, setLogin } from "./api.js";
+import { clearClients, clients, loadClients } from "./clients.js";
 import { byId, field, html, update } from "./dom.js";
 import { counted, duration } from "./format.js";
 import { drawGraph, revealNode } from "./graph.js";
 import { inspector, nodeTable, summary } from "./overview.js";
-import { checkpoints, errors, watermarks, workers } from "./pages.js";
+import { checkpoints, errors, sql, watermarks, workers } from "./pages.js";
 import { clearViews, loadViews, preview, views } from "./views.js";
 import { badge } from "./widgets.js";
 
@@ -21,13 +22,15 @@ const STATES = {
 
 /** @type {Model | null} */
 let model = null;
+/** @type {string | null} */
+let sqlText = null;
 let order = "id";
 let lastAnswerMs = 0;
 /** Ends the pause between two polls. */
 let wake = () => {};
 
 /** @type {Record<string, (model: Model) => Child[]>} */
-const PAGES = { graph: (model) => nodeTable(model, order), workers, watermarks, checkpoints, errors, views };
+const PAGES = { graph: (model) => nodeTable(model, order), sql: () => sql(sqlText), workers, watermarks, checkpoints, errors, views, clients };
 
 function route() {
   const [page, id] = location.hash.slice(1).split("/");
@@ -42,7 +45,7 @@ function drawHeader({ name, job, diagnosis, errors }, page) {
   document.title = `${name} · Tiderace`;
   update(byId("heading"), [html("h1", "", name), badge(tone, state), html("span", "muted", facts.join(" · "))]);
   update(byId("tabs"), Object.keys(PAGES).map((tab) => html("a", { href: `#${tab}`, "aria-current": tab === page && "page" },
-    tab, tab === "errors" && errors.length > 0 && badge("bad", String(errors.length)))));
+    tab === "sql" ? "SQL" : tab, tab === "errors" && errors.length > 0 && badge("bad", String(errors.length)))));
 }
 
 function draw() {
@@ -64,6 +67,8 @@ function draw() {
 function signOut(reason = "") {
   clearLogin();
   clearViews();
+  clearClients();
+  sqlText = null;
   model = null;
   byId("refusal").textContent = reason;
   byId("offline").hidden = true;
@@ -82,7 +87,9 @@ async function refresh() {
     lastAnswerMs = Date.now();
     const { page, node } = route();
     if (page === "graph") await Promise.all([loadHistory(null), node && loadHistory(node.id)]);
+    if (page === "sql") sqlText = await loadSql();
     if (page === "views") await loadViews();
+    if (page === "clients") await loadClients();
     byId("offline").hidden = true;
   } catch (error) {
     if (login !== currentLogin()) return;

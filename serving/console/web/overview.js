@@ -41,13 +41,13 @@ export function inspector(model, node, points) {
   const facts = Object.entries({
     Rows: `${count(node.rows_in)} in, ${count(node.rows_out)} out`,
     Backlog: node.backlog === null ? null : count(node.backlog),
-    Input: node.inputs.map(({ from, exchange }) => `${model.nodes[from].name}, ${exchange}`).join("\n"),
+    Input: node.inputs.map(({ from, exchange }) => `${model.nodes[from].title}, ${exchange}`).join("\n"),
     Time: node.time,
     State: node.state && `${node.state}; ${node.bound}`,
   });
   const spanMs = model.total.time_ms - (points[0] ?? model.total).time_ms;
   return [
-    html("h2", "", node.name, !node.name.startsWith(node.kind) && badge("", node.kind)),
+    html("h2", "", node.title, badge("", node.title === node.name ? node.kind : node.name)),
     html("pre", "", node.details.join("\n")),
     html("h3", "", `Last ${duration(Math.round(spanMs / 1000) * 1000)}`),
     tiles(CHARTS, { ...model.total, ...node }, points),
@@ -65,7 +65,7 @@ export function inspector(model, node, points) {
 export function nodeTable(model, order) {
   /** @type {[string, keyof JobNode, (node: JobNode) => Child][]} */
   const columns = [
-    ["Node", "id", nodeLink],
+    ["Node", "id", (node) => html("span", "", nodeLink(node), node.title !== node.name && html("span", "muted", ` ${node.name}`))],
     ["Rows in", "rate_in", (node) => rate(node.rate_in)],
     ["Rows out", "rate_out", (node) => rate(node.rate_out)],
     ["Total in", "rows_in", (node) => count(node.rows_in)],

@@ -1,4 +1,4 @@
-// The pages for workers, watermarks, checkpoints and errors.
+// The pages for workers, watermarks, checkpoints, errors and the SQL.
 
 import { html, svg } from "./dom.js";
 import { NONE, bytes, count, duration, rate, timestamp } from "./format.js";
@@ -80,17 +80,13 @@ export function checkpoints({ checkpoints: list, total }) {
 }
 
 /**
- * A node's link, with what it computes and the tables and views that get its rows.
+ * A node's link, with what it computes.
  * @type {(model: Model, name: string) => Child}
  */
 function describeNode({ nodes }, name) {
   const node = nodes.find((other) => other.name === name);
   if (!node) return name;
-  const reached = new Set([node.id]);
-  for (const later of nodes) if (later.inputs.some(({ from }) => reached.has(from))) reached.add(later.id);
-  const ends = nodes.filter((end) => reached.has(end.id) && (end.kind === "Sink" || end.kind === "Materialize"));
-  const targets = ends.map((end) => (end.kind === "Sink" ? end.name : end.details[0])).join(", ");
-  return html("div", "", nodeLink(node), targets !== "" && ` for ${targets}`, html("div", "muted", node.details.join("; ")));
+  return html("div", "", nodeLink(node), html("div", "muted", node.details.join("; ")));
 }
 
 /** @param {Model} model */
@@ -105,3 +101,6 @@ export function errors(model) {
     ["Last (UTC)", (error) => timestamp(error.last_ms)],
   ]))];
 }
+
+/** @param {string | null} text */
+export const sql = (text) => [text !== null && card("SQL", "Comments, and the values of settings and options, are left out.", html("pre", "sql", text))];

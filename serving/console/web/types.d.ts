@@ -32,6 +32,7 @@ interface LiveNode extends Load {
   late_rows: number;
   queued_bytes: number;
   backlog: number | null;
+  waiting_for: string | null;
   ended: boolean;
   watermark_ms: number | null;
   lag_ms: number | null;
@@ -83,6 +84,8 @@ interface QueryResult {
 
 // What the pages are drawn from.
 
-type JobNode = PlanNode & LiveNode & { id: number };
+/** `title` names it by its table or view, and `targets` are the tables and views that get its rows. */
+type NamedNode = PlanNode & { title: string; targets: string[] };
+type JobNode = NamedNode & LiveNode & { id: number };
 type Model = Status & { nodes: JobNode[] };
 type Child = Element | string | null | false;

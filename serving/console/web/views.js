@@ -13,14 +13,30 @@ export async function loadViews() {
   listing = await query("SELECT name, state, rows, bytes, age_ms FROM tiderace.views ORDER BY name").catch(messageOf);
 }
 
-/** @returns {Child[]} */
-export function views() {
+/**
+ * The sources upstream of a view that wait for their servers. The view is served meanwhile, without their rows.
+ * @type {(model: Model, view: string | null) => JobNode[]}
+ */
+function waitingSources({ nodes }, view) {
+  const reached = new Set(nodes.filter((node) => node.kind === "Materialize" && node.title === view));
+  for (const node of reached) for (const { from } of node.inputs) reached.add(nodes[from]);
+  return [...reached].filter((node) => node.inputs.length === 0 && node.waiting_for !== null);
+}
+
+/** @type {(model: Model, view: string | null, state: string | null) => Element} */
+function viewState(model, view, state) {
+  const notes = waitingSources(model, view).map((source) => html("div", "muted", `${source.title} is waiting for ${source.waiting_for}`));
+  return html("div", "", badge(state === "served" && notes.length === 0 ? "good" : "warn", state ?? NONE), ...notes);
+}
+
+/** @type {(model: Model) => Child[]} */
+export function views(model) {
   if (listing === null) return [];
   if (typeof listing === "string") return [html("p", "banner warn", listing)];
   if (listing.rows.length === 0) return [empty("No views", "The job has no materialized view that your role may select from.")];
   return [card("Views", "Click a view to see its rows.", table(listing.rows, [
     ["View", ([name]) => html("button", { class: "link", "data-view": name ?? "" }, name)],
-    ["State", ([, state]) => badge(state === "served" ? "good" : "warn", state ?? NONE)],
+    ["State", ([name, state]) => viewState(model, name, state), "text"],
     ["Rows", (row) => count(Number(row[2])), "number"],
     ["Size", (row) => bytes(Number(row[3])), "number"],
     ["Age", (row) => duration(row[4] === null ? null : Number(row[4])), "number"],

@@ -21,7 +21,7 @@ export const tile = (label, value, ...children) =>
   html("div", "card tile", html("span", "muted", label), html("strong", "", value), ...children);
 
 /** @param {JobNode} node */
-export const nodeLink = (node) => html("a", { href: `#graph/${node.id}`, class: "node-link" }, node.name);
+export const nodeLink = (node) => html("a", { href: `#graph/${node.id}`, class: "node-link", title: node.name }, node.title);
 
 /** @param {Model} model */
 export const warnings = (model) => model.job.warnings.map((text) => html("p", "banner warn", text));

@@ -111,7 +111,7 @@ impl Client {
     pub async fn follow(&self, view: &str, delivered: Delivered) -> Result<Following> {
         let catalog = &self.reader.catalog;
         let view = catalog.view(&Name { text: view.to_owned(), is_quoted: false })?;
-        Ok(Following(Changes::new(catalog.run.views.subscribe_at(&view.name, delivered).await?, &catalog.run)))
+        Ok(Following(Changes::new(catalog.run.views.subscribe_at(&view.name, delivered).await?, catalog, &view.name)))
     }
 
     /// Completes when the client must get no more rows.

@@ -8,6 +8,7 @@ use futures::{FutureExt, StreamExt, stream};
 use tiderace_views::Rows;
 use tokio::time::Instant;
 
+use crate::activity::Listed;
 use crate::error::Result;
 use crate::lease::Lease;
 use crate::values::rows::Columns;
@@ -18,6 +19,8 @@ const BATCH_ROWS_MAX: usize = 1024;
 pub(crate) struct Cursor {
     pub columns: Columns,
     input: Input,
+    /// Until a query has ended.
+    listed: Option<Listed>,
 }
 
 enum Input {
@@ -45,16 +48,25 @@ impl Cursor {
             && let Some(next) = rows.next().now_or_never()
         {
             let Some(batch) = next else {
-                return Self { columns, input: Input::Complete(Batches::new(stream::iter(ready).boxed())) };
+                return Self { columns, input: Input::Complete(Batches::new(stream::iter(ready).boxed())), listed: None };
             };
             ready.push(batch);
         }
 
-        Self { columns, input: Input::Query(Lease::new(Batches::new(stream::iter(ready).chain(rows).boxed()), deadline)) }
+        Self {
+            columns,
+            input: Input::Query(Lease::new(Batches::new(stream::iter(ready).chain(rows).boxed()), deadline)),
+            listed: None,
+        }
     }
 
     pub fn subscription(columns: Columns, rows: Rows) -> Self {
-        Self { columns, input: Input::Subscription(Batches::new(rows)) }
+        Self { columns, input: Input::Subscription(Batches::new(rows)), listed: None }
+    }
+
+    /// Lists a query while it runs. One that has ended at once costs nothing.
+    pub fn listed(self, list: impl FnOnce() -> Listed) -> Self {
+        Self { listed: matches!(self.input, Input::Query(_)).then(list), ..self }
     }
 
     pub fn is_subscription(&self) -> bool {
@@ -76,11 +88,16 @@ impl Cursor {
 
     /// From one to `rows_max` rows, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {
-        poll_fn(|context| match &mut self.input {
+        let next = poll_fn(|context| match &mut self.input {
             Input::Query(lease) => lease.with(|batches| batches.poll(context, rows_max))?,
             Input::Complete(batches) | Input::Subscription(batches) => batches.poll(context, rows_max),
-        })
-        .await
+        });
+
+        let next = next.await;
+        if !matches!(next, Ok(Some(_))) {
+            self.listed = None;
+        }
+        next
     }
 }
 

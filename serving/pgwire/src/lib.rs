@@ -12,6 +12,7 @@
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
+mod activity;
 mod catalog;
 mod client;
 mod cursor;

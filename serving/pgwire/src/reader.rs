@@ -14,6 +14,7 @@ use tiderace_views::{Snapshot, Statement};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::activity::Work;
 use crate::catalog::interpreter::{Assignment, Interpreted, is_about_catalog};
 use crate::catalog::scope::QueryScope;
 use crate::catalog::{Catalog, show};
@@ -218,7 +219,8 @@ impl Reader {
 
         let described = prepared.as_ref().map(|(description, _)| description.columns.clone());
         let (statement, values) = self.bind(query, prepared).await.map_err(|error| clearer(reason, error))?;
-        self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await
+        let cursor = self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await?;
+        Ok(cursor.listed(|| self.catalog.begin(Work::Query(query.sql.as_str().into()))))
     }
 
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {

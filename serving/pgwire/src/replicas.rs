@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use tiderace_access::HttpError;
 use tokio::sync::mpsc;
 
+use crate::activity::Work;
 use crate::limits::WRITE_TIMEOUT;
 use crate::server::Server;
 
@@ -20,6 +21,7 @@ pub(crate) async fn replicate(State(server): State<Server>, request: Parts) -> R
     let catalog = reader.catalog;
     let (sender, mut receiver) = mpsc::channel(QUEUED_FRAMES_MAX);
     tokio::spawn(async move {
+        let _listed = catalog.begin(Work::Reader);
         let mut frames = catalog.run.views.replicate(&catalog.run.name, |view| catalog.login.may_select(view));
         let failed = |error: &_| tracing::warn!(%error, "cannot send the views to a reader");
         let send = async {

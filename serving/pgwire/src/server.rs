@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::activity::Activities;
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::job::{JobInfo, Run};
@@ -33,6 +34,7 @@ pub struct Server {
     pub(crate) access: Access,
     run: watch::Sender<Option<Arc<Run>>>,
     slots: Slots,
+    activities: Activities,
     connections_max: usize,
     pub(crate) other_protocol: Option<OtherProtocol>,
     plan_bytes: Arc<Semaphore>,
@@ -48,6 +50,7 @@ impl Server {
             access,
             run: watch::Sender::new(None),
             slots: Slots::default(),
+            activities: Activities::default(),
             connections_max: CONNECTIONS_MAX,
             other_protocol: None,
             plan_bytes: Arc::new(Semaphore::new(PLAN_BYTES_MAX)),
@@ -113,7 +116,8 @@ impl Server {
             Error::limit(format!("the server already has {} connections", self.connections_max), "close some, or use a pool")
                 .state("53300")
         })?;
-        let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0 };
+        let activities = self.activities.clone();
+        let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0, activities };
         Ok((Reader::new(catalog, self.plan_bytes.clone(), self.run.subscribe()), slot))
     }
 

@@ -12,9 +12,10 @@ use tiderace_views::{Change, Read, Rows, Start, Statement, Subscription};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::activity::{Listed, Work};
 use crate::catalog::Catalog;
 use crate::error::Result;
-use crate::job::{Run, run_ended};
+use crate::job::run_ended;
 use crate::sql::command::Subscribe;
 
 /// How long after the views' end the server may take to end a run that has failed.
@@ -24,11 +25,12 @@ const OUTCOME_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct Changes {
     pub subscription: Subscription,
     ended: CancellationToken,
+    _listed: Listed,
 }
 
 impl Changes {
-    pub fn new(subscription: Subscription, run: &Run) -> Self {
-        Self { subscription, ended: run.replaced.clone() }
+    pub fn new(subscription: Subscription, catalog: &Catalog, view: &str) -> Self {
+        Self { subscription, ended: catalog.run.replaced.clone(), _listed: catalog.begin(Work::Subscription(view.to_owned())) }
     }
 
     pub fn schema(&self) -> &SchemaRef {
@@ -60,7 +62,7 @@ pub(crate) async fn start(
         Some((query, values)) => views.subscribe_to_rows(&query, values, read, start).await?,
         None => views.subscribe(&view.name, read, start).await?,
     };
-    Ok(Changes::new(subscription, &catalog.run))
+    Ok(Changes::new(subscription, catalog, &view.name))
 }
 
 pub(crate) fn schema(view: &Schema, has_progress: bool) -> SchemaRef {

@@ -72,6 +72,8 @@ pub struct JobPlan {
     withheld: Vec<PlanRule>,
     definition: OnceLock<String>,
     identity: OnceLock<String>,
+    /// See [`Self::shown_sql`].
+    shown_sql: String,
     /// What its OPTIONS hints add to the identity.
     hint_identity: String,
     /// Its statements `CREATE DATABASE … AS DATABASE`, whose options are not `Sync`.
@@ -125,6 +127,13 @@ pub struct JobTable {
 }
 
 impl JobPlan {
+    /// Its SQL for those who monitor it: without comments, and without the values of settings and of most options.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shown_sql(&self) -> &str {
+        &self.shown_sql
+    }
+
     /// Renders the plan.
     #[must_use]
     pub fn explain(&self, format: ExplainFormat) -> String {

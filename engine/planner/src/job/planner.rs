@@ -15,6 +15,7 @@ use crate::optimize::moved_conditions::Conditions;
 use crate::runtime::panicked;
 use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
+use crate::settings::shown::shown_sql;
 use crate::settings::version::PlanVersion;
 use crate::stream::io::changelog::TableChecks;
 use crate::stream::io::prefilter::Prefilter;
@@ -223,6 +224,7 @@ impl Planner {
             let mut plan = statements::plan(sql, self, program, &trace);
             if let Ok(plan) = &mut plan {
                 plan.allow_nulls(&self.inherited.padded_columns);
+                plan.shown_sql = shown_sql(sql);
             }
             (plan, trace.into_text())
         };

@@ -12,6 +12,7 @@ pub(crate) mod logical_rules;
 pub(crate) mod resync;
 pub(crate) mod roles;
 pub(crate) mod s3;
+pub(crate) mod shown;
 pub(crate) mod text;
 pub(crate) mod tuning;
 pub(crate) mod version;

@@ -23,6 +23,7 @@ use self::definitions::Definition;
 use self::objects::Objects;
 pub(crate) use self::relations::quote_name;
 use self::value::Row;
+use crate::activity::{Activities, Listed, Work};
 use crate::error::{Error, Result};
 use crate::job::{Run, run_ended};
 use crate::settings::Settings;
@@ -37,6 +38,7 @@ pub(crate) struct Catalog {
     pub login: Login,
     pub settings: Settings,
     pub process_id: i32,
+    pub activities: Activities,
 }
 
 impl Catalog {
@@ -51,6 +53,11 @@ impl Catalog {
         })?;
         self.login.require_select(&view.name)?;
         Ok(view)
+    }
+
+    /// Lists work of this client in `SHOW CLIENTS`.
+    pub fn begin(&self, work: Work) -> Listed {
+        self.activities.begin(self.login.role(), work)
     }
 
     /// Completes when the client must be disconnected.

@@ -17,7 +17,7 @@ pub(crate) fn show(catalog: &Catalog, name: &str) -> Result<RecordBatch> {
         return Table::of(catalog.settings.all()).text("name", |(name, _)| name).text("setting", |(_, value)| value).finish();
     }
     table(catalog, name).unwrap_or_else(|| {
-        let hint = "SHOW takes JOB, VIEWS, INDEXES, TABLES, SOURCES, SINKS, COLUMNS FROM name, ALL or a setting";
+        let hint = "SHOW takes JOB, VIEWS, CLIENTS, INDEXES, TABLES, SOURCES, SINKS, COLUMNS FROM name, ALL or a setting";
         let (name, value) = catalog.settings.find(name).map_err(|error| error.hint(hint))?;
         Table::of([()]).constant(name, value).finish()
     })
@@ -41,6 +41,7 @@ pub(super) fn table(catalog: &Catalog, name: &str) -> Option<Result<RecordBatch>
     Some(match name {
         "job" => status(catalog),
         "views" => views(catalog),
+        "clients" => clients(catalog),
         "indexes" => indexes(catalog),
         "tables" => table_names(catalog, job.tables.iter().map(|(name, _)| name).collect()),
         "sources" => table_names(catalog, job.sources.iter().collect()),
@@ -76,6 +77,16 @@ fn views(Catalog { run, login, .. }: &Catalog) -> Result<RecordBatch> {
         .number("lookups", |view| view.lookups as i64)
         .string("error", |view| if let ViewState::Stopped(reason) = &view.state { Some(reason.to_string()) } else { None })
         .number("disk_bytes", |view| view.disk_bytes as i64)
+        .finish()
+}
+
+/// A role that may monitor the job sees what other roles do.
+fn clients(Catalog { activities, login, .. }: &Catalog) -> Result<RecordBatch> {
+    Table::of(activities.current().into_iter().filter(|activity| login.may_monitor() || activity.role == login.role()))
+        .text("kind", |activity| activity.work.kind())
+        .text("role", |activity| &activity.role)
+        .string("subject", |activity| activity.work.subject())
+        .number("age_ms", |activity| activity.began.elapsed().as_millis() as i64)
         .finish()
 }
 

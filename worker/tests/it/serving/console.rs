@@ -67,6 +67,9 @@ fn every_page_works_in_chromium_and_markup_stays_text() {
     let healthy = Served::start(folders[0].path(), &sql, &["--workers=3", "--checkpoint-dir=checkpoints"]);
     healthy.await_rows(&format!("SELECT n FROM \"v\"\"{MARKUP}\""), &["9007199254740993"]);
 
+    let mut subscriber = healthy.connect().unwrap();
+    subscriber.query("BEGIN; DECLARE s CURSOR FOR SUBSCRIBE seconds").unwrap();
+
     // Nobody reads the second job's output.
     let pipe = folders[1].path().join("stdout");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());

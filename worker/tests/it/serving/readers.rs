@@ -338,3 +338,28 @@ fn a_job_notices_that_the_job_of_its_view_is_silent_and_goes_on_afterwards() {
     post_orders(&first, 2..3);
     second.await_rows("TABLE copied", &["7"]);
 }
+
+#[test]
+fn readers_subscribers_and_running_queries_are_listed_while_they_last() {
+    const LISTED: &str = "SELECT kind, subject FROM tiderace.clients ORDER BY kind";
+
+    let folder = tempfile::tempdir().unwrap();
+    let job = Served::start(folder.path(), SHOP, &["--checkpoint-dir=c"]);
+    let reader = start_reader(folder.path(), &job.http);
+    let mut client = job.connect().unwrap();
+    let long = "SELECT * FROM generate_series(1, 100000000)";
+    client.query(&format!("BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals; DECLARE q CURSOR FOR {long}; FETCH q")).unwrap();
+
+    let listed = |kinds: &[&str]| {
+        until("the list of clients", || {
+            let rows = job.query(LISTED)?;
+            holds(
+                rows.len() == kinds.len() && rows.iter().zip(kinds).all(|(row, kind)| row.starts_with(kind)),
+                format!("{rows:?}"),
+            )
+        });
+    };
+    listed(&["query|SELECT * FROM generate_series(?, ?)", "reader|", "subscription|totals"]);
+    drop((client, reader));
+    listed(&[]);
+}

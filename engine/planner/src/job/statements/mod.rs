@@ -591,6 +591,7 @@ impl ScriptPlanner<'_> {
             definition: OnceLock::new(),
             modules: self.session.functions.modules,
             identity: OnceLock::new(),
+            shown_sql: String::new(),
             hint_identity: self.hint_identity,
             copies: self.namespaces.copies.into(),
             unused_tables,

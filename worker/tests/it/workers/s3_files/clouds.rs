@@ -179,7 +179,7 @@ fn a_hierarchical_namespace_takes_values_with_a_final_dot_and_a_single_file_is_r
         ("i", format!("connector = 'iceberg', 'catalog-type' = 'hadoop', warehouse = '{AZURE}', 'catalog-table' = 'i'")),
     ] {
         let create = format!("CREATE TABLE t (id INT, firm STRING) PARTITIONED BY (firm) WITH ({options});");
-        bucket.run(&format!("{create} INSERT INTO t VALUES (1, 'Inc.'), (2, 'Inc')"), super::RESUMABLE).succeeds();
+        bucket.run(&format!("{create} INSERT INTO t VALUES (1, 'Inc.'), (2, 'Inc')"), "--cores 1").succeeds();
         let rows = bucket.query(&format!("SELECT id, firm FROM '{AZURE}/default_database/{table}' ORDER BY id"));
         assert_eq!(rows, ["1,Inc.", "2,Inc"], "{table}");
     }
