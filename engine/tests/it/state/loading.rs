@@ -102,9 +102,11 @@ fn whole_multisets() {
     check(1000, "SELECT k, right(string_agg(s, ',' ORDER BY id), 6) FROM t GROUP BY k");
 }
 
+/// Only the blocks around a cursor are requested. New rows fall on both sides of it, so it stays within them wherever an epoch ends.
 #[test]
 fn percentiles() {
-    check(2000, "SELECT k / 5, left(percentile_disc(0.5) WITHIN GROUP (ORDER BY s), 6) FROM t GROUP BY k / 5");
+    let median = "percentile_disc(0.5) WITHIN GROUP (ORDER BY left(wide, 6) || s)";
+    check(2000, &format!("SELECT k / 5, left({median}, 12) FROM t GROUP BY k / 5"));
 }
 
 #[test]
