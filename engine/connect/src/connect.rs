@@ -22,6 +22,10 @@ pub use crate::held::{HeldPieces, PARTIAL_COMMITS};
 #[doc(hidden)]
 pub use crate::outbox;
 #[doc(hidden)]
+pub use crate::refusals;
+#[doc(hidden)]
+pub use crate::refused_files;
+#[doc(hidden)]
 pub use crate::s3;
 pub use crate::table::connectors::{Connector, Connectors, UNCHANGED, UPSERT_KEY};
 pub use crate::table::description::{Describe, List, ListedTable, TableDescription};

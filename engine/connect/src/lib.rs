@@ -20,6 +20,10 @@ mod legacy;
 #[doc(hidden)]
 pub mod outbox;
 #[doc(hidden)]
+pub mod refusals;
+#[doc(hidden)]
+pub mod refused_files;
+#[doc(hidden)]
 pub mod s3;
 mod table;
 pub mod table_files;

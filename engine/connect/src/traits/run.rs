@@ -59,6 +59,7 @@ pub struct JobRun {
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,
     skips_bad_records: bool,
+    takes_refused_rows: bool,
     mirror: Option<Arc<dyn FileMirror>>,
     flags: Option<Arc<dyn RunFlags>>,
     worker: usize,
@@ -155,6 +156,17 @@ impl JobRun {
     #[must_use]
     pub fn skips_bad_records(&self) -> bool {
         self.skips_bad_records
+    }
+
+    /// Says that the job passes the dead letters of the sink's commits on to their table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_refused_rows(self, takes_refused_rows: bool) -> Self {
+        Self { takes_refused_rows, ..self }
+    }
+
+    pub(crate) fn takes_refused_rows(&self) -> bool {
+        self.takes_refused_rows
     }
 
     /// The position of a sink table among those with the same target, and their number.

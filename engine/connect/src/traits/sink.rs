@@ -133,6 +133,9 @@ pub struct SinkCapabilities<'a> {
     /// Meanwhile it takes rows. Otherwise they wait.
     #[doc(hidden)]
     pub offline_outbox: Option<&'a dyn OfflineOutbox>,
+    /// Whether its commits may [store dead letters](crate::connect::refusals::Refusals::store).
+    #[doc(hidden)]
+    pub stores_refused_rows: bool,
     /// Whether programs can commit with [`Sink::commit`], which names no checkpoint.
     pub(crate) commits_without_version: bool,
 }
@@ -173,6 +176,10 @@ pub trait TwoPhaseCommit {
     fn defers_commit(&self, _version: u64, _pieces: &[String]) -> Result<bool> {
         Ok(false)
     }
+    /// Names the parts of a stored checkpoint that wait behind a [`Self::commit`] in progress. They are still committed later, so
+    /// a sink whose rows have no order may only send them early. Never blocks.
+    #[doc(hidden)]
+    fn note_waiting(&self, _pieces: &[String]) {}
     /// Called after a crash, before writers are opened and after all sinks have committed the checkpoint's parts: removes everything else
     /// that earlier runs of the job have prepared. Other sinks of the job may write to the same place.
     fn remove_uncommitted(&self) -> Result<()>;

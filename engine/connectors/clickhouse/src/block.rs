@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt8Array, UInt64Array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{concat_batches, interleave};
+use arrow::compute::{concat_batches, filter_record_batch, interleave};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::Rejected;
+use tiderace_connect::format::cells::row_json;
 use twox_hash::XxHash3_64;
 
 use crate::options::Settings;
@@ -41,6 +43,19 @@ pub(crate) enum Deletes {
     WithValues,
 }
 
+/// Rows as the server reads them.
+pub(crate) struct Insert {
+    /// Their quoted names.
+    columns: Vec<String>,
+    pub(crate) data: Bytes,
+}
+
+impl Insert {
+    pub(crate) fn statement(&self, table: &str) -> String {
+        format!("INSERT INTO {table} ({}) FORMAT ArrowStream", self.columns.join(", "))
+    }
+}
+
 /// How each of a sink's records begins.
 pub(crate) fn signature(settings: &Settings) -> Vec<u8> {
     [MAGIC, XxHash3_64::oneshot(settings.target().as_bytes()).to_le_bytes()].concat()
@@ -49,6 +64,24 @@ pub(crate) fn signature(settings: &Settings) -> Vec<u8> {
 impl Block {
     pub(crate) fn slice(&self, start: usize, length: usize) -> Self {
         Self { rows: self.rows.slice(start, length), deleted: self.deleted.slice(start, length) }
+    }
+
+    /// The block without the rows at these positions.
+    pub(crate) fn without(&self, rows: impl IntoIterator<Item = usize>) -> Result<Self> {
+        let mut is_kept = vec![true; self.rows.num_rows()];
+        for row in rows {
+            is_kept[row] = false;
+        }
+
+        let deleted =
+            self.deleted.iter().zip(&is_kept).filter_map(|(is_deleted, is_kept)| is_kept.then_some(is_deleted)).collect();
+        Ok(Self { rows: filter_record_batch(&self.rows, &BooleanArray::from(is_kept)).map_err(Diagnostic::internal)?, deleted })
+    }
+
+    pub(crate) fn rejection(&self, settings: &Settings, row: usize, code: Code, message: &str) -> Rejected {
+        let columns = self.rows.schema_ref().fields().iter().map(AsRef::as_ref).zip(self.rows.columns());
+        let raw = row_json(columns, row, Rejected::RAW_BYTES_MAX);
+        Rejected { code, message: message.to_owned(), origin: settings.target(), position: None, raw }
     }
 
     pub(crate) fn has_deletes(&self) -> bool {
@@ -77,14 +110,8 @@ impl Block {
         stream(head, columns).map_err(Diagnostic::internal)
     }
 
-    /// The statement and its data. That is a single batch, so the server can't take a part of it for the whole.
-    pub(crate) fn insert(
-        &self,
-        settings: &Settings,
-        table: &Table,
-        first_version: u64,
-        deletes: Deletes,
-    ) -> Result<(String, Bytes)> {
+    /// The data is a single batch, so the server can't take a part of it for the whole.
+    pub(crate) fn insert(&self, settings: &Settings, table: &Table, first_version: u64, deletes: Deletes) -> Result<Insert> {
         let bindings = table.columns.bind(settings, self.rows.schema_ref())?;
         if let Some((_, flaw)) = self.flaws(&bindings).first() {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
@@ -104,6 +131,10 @@ impl Block {
                 interleave(&[&**column, &*binding.domain.filler(column.data_type())], &sources).map_err(Diagnostic::internal)?;
         }
 
+        for ((_, column), binding) in columns.iter_mut().zip(&bindings) {
+            *column = binding.domain.as_sent(column)?;
+        }
+
         match &table.mode {
             Mode::Upsert { version, deleted } => {
                 columns.push((version, Arc::new(UInt64Array::from_iter_values((first_version..).take(self.rows.num_rows())))));
@@ -117,9 +148,8 @@ impl Block {
             Mode::Append(_) => {}
         }
 
-        let names: Vec<_> = columns.iter().map(|(name, _)| sql::name(name)).collect();
-        let statement = format!("INSERT INTO {} ({}) FORMAT ArrowStream", settings.qualified(&settings.table), names.join(", "));
-        Ok((statement, stream(Vec::new(), columns).map_err(Diagnostic::internal)?.into()))
+        let names = columns.iter().map(|(name, _)| sql::name(name)).collect();
+        Ok(Insert { columns: names, data: stream(Vec::new(), columns).map_err(Diagnostic::internal)?.into() })
     }
 
     fn columns(&self) -> Vec<(&str, ArrayRef)> {

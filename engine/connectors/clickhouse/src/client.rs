@@ -1,11 +1,12 @@
 //! Statements over ClickHouse's HTTP interface.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::JobRun;
+use tiderace_connect::connect::{JobRun, refusals};
 use tiderace_http::client::{Attempt, Fault, Reply, block_on};
 
 use crate::options::Settings;
@@ -16,6 +17,12 @@ const TRANSIENT_CODES: &[u32] = &[
     3, 32, 33, 159, 201, 202, 203, 209, 210, 225, 236, 241, 242, 243, 252, 285, 286, 289, 319, 394, 425, 439, 473, 499, 745, 999,
     1000,
 ];
+
+/// Errors for a value: it can't be parsed or converted, is out of range, or breaks a constraint or `throwIf`.
+const VALUE_CODES: &[u32] =
+    &[6, 25, 26, 27, 36, 38, 41, 69, 70, 72, 117, 131, 153, 190, 321, 349, 376, 395, 407, 467, 469, 675, 676, 691];
+/// A session is lost or still busy, as when a load balancer has chosen another server.
+const SESSION_CODES: &[u32] = &[60, 372, 373];
 
 /// They override the user's profile. Without the first, an error may follow the status 200.
 const SETTINGS: &[(&str, &str)] = &[
@@ -33,12 +40,15 @@ const SETTINGS: &[(&str, &str)] = &[
 pub(crate) struct Client {
     pub(crate) settings: Arc<Settings>,
     pub(crate) run: JobRun,
+    /// Of the table with the sinks' progress, once that is known.
+    pub(crate) has_replicated_record: OnceLock<bool>,
     http: reqwest::Client,
 }
 
 impl Client {
     pub(crate) fn new(settings: &Arc<Settings>, run: &JobRun) -> Result<Self> {
-        Ok(Self { settings: settings.clone(), run: run.without_sinks(), http: settings.tls.client(settings.timeout)? })
+        let http = settings.tls.client(settings.timeout)?;
+        Ok(Self { settings: settings.clone(), run: run.without_sinks(), has_replicated_record: OnceLock::new(), http })
     }
 
     pub(crate) fn query<T: DeserializeOwned>(&self, statement: String) -> Attempt<Vec<T>> {
@@ -47,6 +57,11 @@ impl Client {
             .into_iter()
             .collect::<Result<_, _>>()
             .map_err(|error| self.unexpected(&error.to_string()))
+    }
+
+    /// The result of a query for at most one text.
+    pub(crate) fn text(&self, query: String) -> Attempt<Option<String>> {
+        Ok(self.query::<HashMap<String, String>>(query)?.pop().and_then(|row| row.into_values().next()))
     }
 
     /// The value of an aggregate.
@@ -67,12 +82,34 @@ impl Client {
         self.post(&parameters, data).map(drop)
     }
 
+    /// Runs a statement that makes a temporary table.
+    pub(crate) fn create_in_session(&self, session: &str, statement: &str) -> Attempt<()> {
+        self.post(&[("session_id", session)], statement.to_owned().into()).map(drop)
+    }
+
+    /// Inserts into a temporary table. Returns the server's words if it refuses a value.
+    pub(crate) fn try_in_session(&self, session: &str, statement: &str, data: Bytes) -> Attempt<Option<String>> {
+        let reply = self.send(&[("session_id", session), ("query", statement)], data)?;
+        match exception_code(&reply) {
+            Some(code) if VALUE_CODES.contains(&code) => Ok(Some(reply.excerpt())),
+            Some(code) if SESSION_CODES.contains(&code) => Err(Fault::Unavailable(reply.excerpt(), reply.retry_after())),
+            _ => self.body(reply).map(|_| None),
+        }
+    }
+
     fn post(&self, parameters: &[(&str, &str)], body: Bytes) -> Attempt<Vec<u8>> {
+        self.body(self.send(parameters, body)?)
+    }
+
+    fn send(&self, parameters: &[(&str, &str)], body: Bytes) -> Attempt<Reply> {
         let Settings { url, username, password, .. } = &*self.settings;
         let request =
             self.http.post(url.clone()).basic_auth(username, Some(password)).query(SETTINGS).query(parameters).body(body);
-        let reply = block_on(&self.run, Reply::of(request))??;
-        let code = reply.headers.get("x-clickhouse-exception-code").and_then(|code| code.to_str().ok()?.parse::<u32>().ok());
+        block_on(&self.run, Reply::of(request))?
+    }
+
+    fn body(&self, reply: Reply) -> Attempt<Vec<u8>> {
+        let code = exception_code(&reply);
         if reply.status.is_success() && code.is_none() {
             return reply.body.ok_or_else(|| self.unexpected("it is too large"));
         }
@@ -82,19 +119,23 @@ impl Client {
             Some(code) => TRANSIENT_CODES.contains(&code),
             None => reply.status.is_server_error() || [408, 429].contains(&reply.status.as_u16()),
         };
+        let is_of_value = code.is_some_and(|code| VALUE_CODES.contains(&code));
 
         // It shares its code with "too many parts".
         let hint = if message.contains("Too many partitions") {
             "the deduplication window must hold a part for each partition of an insert: enlarge it with ALTER TABLE … MODIFY SETTING"
         } else if is_transient {
             return Err(Fault::Unavailable(message, reply.retry_after()));
+        } else if is_of_value && (self.settings.refusals.policy.is_lenient() || message.contains("while pushing to view")) {
+            "alter the table or its materialized view so that it accepts the row"
+        } else if is_of_value {
+            &format!("alter the table so that it accepts the row; {}", refusals::HINT)
         } else {
             "check the URL, the login, its privileges and the table"
         };
 
-        Err(Diagnostic::new(Code::DatabaseRefused, format!("ClickHouse at {} returned an error: {message}", url.authority()))
-            .hint(hint)
-            .into())
+        let message = format!("ClickHouse at {} returned an error: {message}", self.settings.url.authority());
+        Err(Diagnostic::new(Code::DatabaseRefused, message).hint(hint).into())
     }
 
     fn unexpected(&self, why: &str) -> Fault {
@@ -107,4 +148,8 @@ impl Client {
     pub(crate) fn persist<T>(&self, work: impl FnMut() -> Attempt<T>) -> Result<T> {
         self.settings.progress.persist(&self.run, work)
     }
+}
+
+fn exception_code(reply: &Reply) -> Option<u32> {
+    reply.headers.get("x-clickhouse-exception-code")?.to_str().ok()?.parse().ok()
 }

@@ -4,14 +4,17 @@
 
 mod block;
 mod client;
+mod column;
 mod commits;
 mod options;
 mod publisher;
 mod sink;
 mod sql;
 mod table;
+mod trial;
 mod types;
 mod views;
+mod window;
 mod writer;
 
 use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules, OptionEffect};

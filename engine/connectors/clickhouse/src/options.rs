@@ -7,6 +7,7 @@ use reqwest::Url;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::OptionType::{self, Bool, Choice, Integer, Text};
 use tiderace_connect::connect::jdbc::{check_refused, refused};
+use tiderace_connect::connect::refusals::{Policy, Refusals};
 use tiderace_connect::connect::{ACCEPT_LOSS, OptionSpec, Options, TableSpec};
 use tiderace_http::client::{Tls, parse_url, url_text};
 use tiderace_http::delivery::Progress;
@@ -31,7 +32,7 @@ const ON_UNKNOWN_CHOICES: &[&str] = &["fail", "send-again", "was-sent"];
 pub(crate) const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(URL, Text).required().doc("The HTTP interface: `http://host:8123` or `https://host:8443`."),
     OptionSpec::new(DATABASE, Text).default("default").doc("The database."),
-    OptionSpec::new(TABLE, Text).required().doc("An existing table with an engine of the MergeTree family."),
+    OptionSpec::new(TABLE, Text).required().doc("An existing table of the MergeTree family, or a `Null` table that feeds views."),
     OptionSpec::new(USERNAME, Text).default("default").doc("The user."),
     OptionSpec::new(PASSWORD, Text).doc("The user's password."),
     OptionSpec::new(TIMEOUT, OptionType::Duration).default("1 min").doc("The time limit of a request."),
@@ -75,6 +76,7 @@ pub(crate) struct Settings {
     pub(crate) resends_unknown: Option<bool>,
     pub(crate) accepted_loss: Option<u64>,
     pub(crate) is_fenced: bool,
+    pub(crate) refusals: Refusals,
     pub(crate) progress: Progress,
 }
 
@@ -110,6 +112,7 @@ impl Settings {
                 .map(|it| it == "send-again"),
             accepted_loss: options.integer(ACCEPT_LOSS)?,
             is_fenced: options.bool(FENCING)?.unwrap_or(true),
+            refusals: Refusals::new(Policy::of(options)),
             progress: Progress::new(format!("ClickHouse at {}", url.authority()), options.integer(RETRIES)?),
             url,
         })

@@ -3,22 +3,24 @@
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
 
-use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::error::{Code, Diagnostic, Result, record};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::refusals::Refused;
 use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, RunCheckpoints, WriteStamp, offline};
 use tiderace_http::client::{Attempt, Fault};
 use tiderace_http::delivery::open_outbox;
 use twox_hash::XxHash3_64;
 use uuid::Uuid;
 
-use crate::block::{self, Block, Deletes, Joiner};
+use crate::block::{self, Block, Deletes, Insert, Joiner};
 use crate::client::Client;
 use crate::commits::{self, Commit, Position};
 use crate::options::{ON_UNKNOWN, Settings};
-use crate::table::{Binding, Mode, Table, Window};
-use crate::views;
+use crate::table::{Binding, Mode, Table};
+use crate::window::Window;
+use crate::{trial, views};
 
 /// The sink adds to the highest version that it finds, which must leave room for that.
 const FOUND_VERSION_MAX: u64 = u64::MAX - (1 << 60);
@@ -52,7 +54,7 @@ impl Publisher {
         let table = Table::describe(&client)?;
 
         if settings.key.is_empty() {
-            for hazard in views::check(&client)? {
+            for hazard in views::check(&client)?.hazards {
                 tracing::warn!(
                     "{hazard}, so a retry would repeat rows there; the job stops instead if an insert is not confirmed"
                 );
@@ -66,7 +68,7 @@ impl Publisher {
             job: run.checkpoints.as_ref().map_or_else(|| Uuid::new_v4().to_string(), |checkpoints| checkpoints.job.clone()),
             sent_blocks: Mutex::new(0),
         };
-        commits::create(&this.client)?;
+        commits::create(&this.client, table.is_replicated)?;
 
         let found = Commit::read(&this.client, &this.job)?;
         let sent = this.outbox.as_ref().map_or(Ok(0), Outbox::sent)?;
@@ -108,13 +110,13 @@ impl Publisher {
     }
 
     /// For a job without checkpoints.
-    pub(crate) fn publish_block(&self, block: &Block) -> Result<()> {
+    pub(crate) fn publish_block(&self, block: &Block) -> Result<Refused> {
         let mut sent = lock(&self.sent_blocks);
         let output = Output { job: &self.job, checkpoint: *sent + 1, id: 0, sent: *sent, newest: *sent + 1, stamp: None };
-        self.insert(&output, 0, block)?;
+        let refused = self.insert(&output, 0, block)?;
         self.complete(&output)?;
         *sent += 1;
-        Ok(())
+        Ok(refused)
     }
 
     pub(crate) fn publish_checkpoint(&self, version: u64, pieces: &[String]) -> Result<()> {
@@ -169,7 +171,7 @@ impl Publisher {
             let mut send = |block: Option<Block>| {
                 let Some(block) = block else { return Ok(()) };
                 inserts += 1;
-                self.insert(&output, inserts, &block)
+                self.insert(&output, inserts, &block).map(drop)
             };
             outbox.read(pieces, &mut |record| send(joiner.push(record)?))?;
             send(joiner.take()?)?;
@@ -179,12 +181,14 @@ impl Publisher {
         outbox.note_sent(checkpoint, pieces)
     }
 
-    fn insert(&self, output: &Output<'_>, number: u64, block: &Block) -> Result<()> {
+    fn insert(&self, output: &Output<'_>, number: u64, block: &Block) -> Result<Refused> {
         let client = &self.client;
         let rows = block.rows.num_rows() as u64;
         let position = Position::of_insert(output.checkpoint, number)
             .ok_or_else(|| Diagnostic::internal("a checkpoint has too many inserts"))?;
 
+        // A try that finds the insert done doesn't find its refused rows again.
+        let mut refused = Refused::default();
         client.persist(|| {
             // The time is read before the record, so a paused process can't get versions above its successor's later inserts.
             let table = Table::describe(client)?;
@@ -203,23 +207,53 @@ impl Publisher {
                 commit = Commit { position, output: output.id, begun_ns: table.now_ns, parts, next_version, stamp, ..commit };
             }
 
-            let encode = |deletes| block.insert(&client.settings, &table, commit.next_version.saturating_sub(rows), deletes);
-            let blank = encode(Deletes::Blank)?;
+            let first_version = commit.next_version.saturating_sub(rows);
+            let encode = |block: &Block, deletes| block.insert(&client.settings, &table, first_version, deletes);
+            let blank = encode(block, Deletes::Blank)?;
             if is_new {
                 commit.write(client)?;
             }
 
             let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
-            let send = |(statement, data): (String, _)| client.insert(&statement, data, &token, window.and(Some(&table)));
-            match send(blank) {
+            let send = |insert: Insert| {
+                let statement = insert.statement(&client.settings.qualified(&client.settings.table));
+                client.insert(&statement, insert.data, &token, window.and(Some(&table)))
+            };
+            let send_block = |block: &Block, blank| match send(blank) {
                 // A computed column or a constraint may fail on defaults, as by dividing by zero.
-                Err(Fault::Failed(_)) if block.has_deletes() => send(encode(Deletes::WithValues)?),
+                Err(Fault::Failed(_)) if block.has_deletes() => send(encode(block, Deletes::WithValues)?),
                 sent => sent,
-            }
+            };
+
+            let error = match send_block(block, blank) {
+                Err(Fault::Failed(error)) if client.settings.refusals.policy.is_lenient() => error,
+                sent => return sent,
+            };
+            let found = trial::refused_rows(client, block, error, |part| encode(part, Deletes::WithValues))?;
+            refused = self.set_aside(block, &found, &token)?;
+            let rest = block.without(found.into_iter().map(|(row, _)| row))?;
+            if rest.rows.num_rows() == 0 { Ok(()) } else { send_block(&rest, encode(&rest, Deletes::Blank)?) }
         })?;
 
         client.settings.progress.note_sent(rows);
-        Ok(())
+        client.settings.refusals.note(&refused);
+        Ok(refused)
+    }
+
+    /// `found` has the refused rows of the insert with this token, and the server's words.
+    fn set_aside(&self, block: &Block, found: &[(usize, String)], token: &str) -> Result<Refused> {
+        let settings = &self.client.settings;
+        let mut refused = Refused::new(settings.refusals.policy);
+        for (row, why) in found {
+            let change = if block.deleted.value(*row) { "the deletion of a row" } else { "a row" };
+            let message = format!("ClickHouse has refused {change}: {}", record::value(why));
+            refused.add(block.rejection(settings, *row, Code::DatabaseRefused, &message))?;
+        }
+
+        if self.outbox.is_some() {
+            settings.refusals.store(token, &refused)?;
+        }
+        Ok(refused)
     }
 
     fn complete(&self, output: &Output<'_>) -> Result<()> {
@@ -238,12 +272,12 @@ impl Publisher {
         let settings = &self.client.settings;
         let new_parts = window.inserted_parts(&self.client)?.abs_diff(commit.parts);
         let age_s = (table.now_ns.saturating_sub(commit.begun_ns) / 1_000_000_000).saturating_add(settings.timeout.as_secs());
-        if new_parts == 0 {
+        if new_parts == 0 && window.counts_all_parts {
             return Ok(true);
         }
 
         let obstacle = if new_parts <= window.parts && window.seconds.is_none_or(|seconds| age_s < seconds) {
-            views::check(&self.client)?.pop().map(|hazard| format!("and a retry could repeat them: {hazard}"))
+            views::check(&self.client)?.hazards.pop().map(|hazard| format!("and a retry could repeat them: {hazard}"))
         } else {
             Some("whose deduplication window has passed".to_owned())
         };

@@ -50,6 +50,7 @@ impl PlannedSink for ClickHouseSink {
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
         capabilities.offline_outbox = Some(self);
+        self.settings.refusals.declare(capabilities);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -58,6 +59,7 @@ impl PlannedSink for ClickHouseSink {
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.settings.progress.reset();
+        self.settings.refusals.begin(run);
         let publisher = (run.worker() == 0).then(|| Publisher::start(&self.settings, run)).transpose();
         self.publisher.set(publisher.map_err(|fault| self.settings.progress.diagnose(fault))?);
         Ok(())
@@ -68,7 +70,7 @@ impl PlannedSink for ClickHouseSink {
     }
 
     fn status(&self) -> ConnectorStatus {
-        self.settings.progress.status()
+        ConnectorStatus { counts: vec![self.settings.refusals.count()], ..self.settings.progress.status() }
     }
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {

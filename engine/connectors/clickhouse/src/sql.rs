@@ -67,3 +67,13 @@ pub(crate) fn varies(expression: &str) -> bool {
     functions.any(|name| CLOCKS.contains(&name) || GENERATORS.iter().any(|start| name.starts_with(start)))
         || ["current_date", "current_timestamp"].iter().any(|keyword| mentions(&expression, keyword))
 }
+
+/// Whether tables of this engine have replicas.
+pub(crate) fn is_replicated(engine: &str) -> bool {
+    engine.starts_with("Replicated") || engine.starts_with("Shared")
+}
+
+/// Selects a table's rows in a system table.
+pub(crate) fn filter(database: &str, name_column: &str, table: &str) -> String {
+    format!("WHERE database = {} AND {name_column} = {}", text(database), text(table))
+}

@@ -10,9 +10,11 @@ use tiderace_connect::format::columns::sql_type;
 use tiderace_http::client::Attempt;
 
 use crate::client::Client;
+use crate::column::{Column, partition_inputs};
 use crate::options::Settings;
-use crate::sql;
 use crate::types::Domain;
+use crate::window::Window;
+use crate::{sql, views};
 
 #[derive(Deserialize)]
 struct Description {
@@ -25,26 +27,6 @@ struct Description {
     needs_deduplicate_insert: u8,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Column {
-    pub(crate) name: String,
-    r#type: String,
-    default_kind: String,
-    pub(crate) default_expression: String,
-    is_in_partition_key: u8,
-}
-
-impl Column {
-    pub(crate) fn of_table(client: &Client, database: &str, table: &str) -> Attempt<Vec<Self>> {
-        client.query(format!(
-            "SELECT name, type, default_kind, default_expression, is_in_partition_key FROM system.columns \
-             WHERE database = {} AND table = {}",
-            sql::text(database),
-            sql::text(table)
-        ))
-    }
-}
-
 pub(crate) struct Table {
     pub(crate) id: String,
     /// The server's time when it described the table.
@@ -52,6 +34,7 @@ pub(crate) struct Table {
     /// It has no rows, and none can have expired.
     pub(crate) is_empty: bool,
     pub(crate) mode: Mode,
+    pub(crate) is_replicated: bool,
     /// The server has the setting `deduplicate_insert`, which supersedes `insert_deduplicate`, and the profile doesn't fix it to a
     /// value that works. Older servers refuse its name.
     pub(crate) needs_deduplicate_insert: bool,
@@ -75,11 +58,13 @@ pub(crate) enum Mode {
     },
 }
 
-/// How long a table remembers the tokens of inserts.
-pub(crate) struct Window {
-    pub(crate) parts: u64,
-    /// Only replicated tables have a time limit.
-    pub(crate) seconds: Option<u64>,
+impl Mode {
+    fn is_replicated(&self, engine: &str) -> bool {
+        match self {
+            Self::Append(window) => window.seconds.is_some(),
+            Self::Upsert { .. } => sql::is_replicated(engine),
+        }
+    }
 }
 
 /// A column of the sink, with what the table's column can store.
@@ -104,7 +89,7 @@ impl Table {
             "SELECT uuid, engine_full, sorting_key, total_rows, timezone() AS zone, toUnixTimestamp64Nano(now64(9)) AS now_ns, \
              (SELECT count() FROM system.settings WHERE name = 'deduplicate_insert' AND (value = 'disable' OR readonly = 0)) \
              AS needs_deduplicate_insert FROM system.tables {}",
-            filter(settings, "name")
+            sql::filter(&settings.database, "name", &settings.table)
         ))?;
 
         let missing = || unfit(settings, "does not exist", "create it, or grant the user INSERT and SELECT on it");
@@ -112,7 +97,8 @@ impl Table {
         let columns = Column::of_table(client, &settings.database, &settings.table)?;
         let words = sql::split(&found.engine_full, ' ');
         let (engine, arguments) = sql::call(words.first().unwrap_or(&"View"));
-        if !engine.ends_with("MergeTree") {
+        let feeds_views = engine == "Null" && settings.key.is_empty();
+        if !engine.ends_with("MergeTree") && !feeds_views {
             let why = format!("has the engine {engine}, which cannot recognize a repeated insert");
             return Err(unfit(
                 settings,
@@ -122,9 +108,13 @@ impl Table {
             .into());
         }
 
-        let mode = if settings.key.is_empty() {
+        let mode = if feeds_views {
+            let nowhere =
+                || unfit(settings, "has the engine Null, and fills no MergeTree table", "create its materialized views first");
+            Mode::Append(Window::of_views(views::check(client)?.windows).ok_or_else(nowhere)?)
+        } else if settings.key.is_empty() {
             check_partitions(settings, &columns)?;
-            Mode::Append(Window::read(client, &settings.qualified(&settings.table), &words)?)
+            Mode::Append(Window::read(client, &settings.database, &settings.table, &words)?)
         } else {
             let [version, deleted] = upsert_columns(settings, engine, &arguments, &columns)?;
             check_key(settings, &found.sorting_key, &columns)?;
@@ -137,6 +127,7 @@ impl Table {
             id: found.uuid,
             now_ns: found.now_ns,
             is_empty: found.total_rows == Some(0) && !may_expire,
+            is_replicated: mode.is_replicated(engine),
             mode,
             needs_deduplicate_insert: found.needs_deduplicate_insert != 0,
             columns: Columns { all: columns, zone: found.zone },
@@ -186,41 +177,6 @@ impl Columns {
             })
         };
         schema.fields().iter().map(bind).collect()
-    }
-}
-
-impl Window {
-    /// `words` are those of the engine's definition, which is of the MergeTree family.
-    pub(crate) fn read(client: &Client, table: &str, words: &[&str]) -> Attempt<Self> {
-        let setting = |name: &str| {
-            let own = words
-                .windows(3)
-                .find(|words| words[..2] == [name, "="])
-                .and_then(|words| words[2].trim_matches([',', '\'']).parse().ok());
-            own.map_or_else(|| client.number("any(value)", &format!("system.merge_tree_settings WHERE name = '{name}'")), Ok)
-        };
-
-        let is_replicated = words[0].starts_with("Replicated") || words[0].starts_with("Shared");
-        let name = if is_replicated { "replicated_deduplication_window" } else { "non_replicated_deduplication_window" };
-        let parts = setting(name)?;
-        if parts == 0 {
-            let hint = format!("run ALTER TABLE {table} MODIFY SETTING {name} = 10000");
-            let message = format!(
-                "ClickHouse table {table} gets the sink's rows but has no deduplication window, so a retry would repeat them"
-            );
-            return Err(Diagnostic::new(Code::DatabaseRefused, message).hint(hint).into());
-        }
-
-        Ok(Self { parts, seconds: is_replicated.then(|| setting("replicated_deduplication_window_seconds")).transpose()? })
-    }
-
-    /// Grows by at least one with each part that anybody inserts. Replicated tables number each partition's parts separately.
-    pub(crate) fn inserted_parts(&self, client: &Client) -> Attempt<u64> {
-        let partitions = format!(
-            "(SELECT max(max_block_number) AS n FROM system.parts {} GROUP BY partition_id)",
-            filter(&client.settings, "table")
-        );
-        client.number(if self.seconds.is_some() { "sum(n + 1)" } else { "max(n)" }, &partitions)
     }
 }
 
@@ -299,25 +255,6 @@ fn check_partitions(settings: &Settings, columns: &[Column]) -> Result<()> {
     let why =
         format!("is partitioned by '{name}', whose default {default_expression} could differ in a retry and so repeat rows");
     Err(unfit(settings, &why, "add that column to the sink, and compute it in the query"))
-}
-
-/// The columns that decide a row's partition: those of the partition key, and those that their defaults read.
-pub(crate) fn partition_inputs<'a>(columns: &'a [Column], is_written: &dyn Fn(&Column) -> bool) -> Vec<&'a Column> {
-    let (mut pending, mut others): (Vec<_>, Vec<_>) = columns.iter().partition(|column| column.is_in_partition_key != 0);
-    let mut inputs = Vec::new();
-    while let Some(column) = pending.pop() {
-        if !is_written(column) {
-            pending.extend(others.extract_if(.., |other| sql::mentions(&column.default_expression, &other.name)));
-        }
-        inputs.push(column);
-    }
-
-    inputs
-}
-
-/// Selects the target's rows in a system table.
-fn filter(settings: &Settings, name_column: &str) -> String {
-    format!("WHERE database = {} AND {name_column} = {}", sql::text(&settings.database), sql::text(&settings.table))
 }
 
 fn unfit(settings: &Settings, why: &str, hint: &str) -> Diagnostic {

@@ -1,16 +1,19 @@
 //! Which values a ClickHouse type holds. The server converts the others silently: NULL becomes '', and 300 becomes 44.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, AsArray, PrimitiveArray, StringArray, downcast_integer_array, new_null_array,
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, FixedSizeBinaryArray, PrimitiveArray, StringArray, downcast_integer_array,
+    new_null_array,
 };
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType,
 };
+use serde::de::IgnoredAny;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::TableSpec;
 use tiderace_connect::format::columns::sql_type;
@@ -71,6 +74,10 @@ enum Values {
     Names(BTreeSet<String>),
     /// In lowercase, so that different keys stay different.
     Uuids,
+    Ipv4,
+    /// Also IPv4 addresses, which are mapped.
+    Ipv6,
+    JsonObjects,
     Elements(Box<Domain>),
     Fields(Vec<Domain>),
 }
@@ -96,8 +103,8 @@ impl Domain {
                 Values::All
             }
             (T::Int32, "Int32", []) | (T::Int64, "Int64", []) | (T::Utf8 | T::Binary, "String", []) => Values::All,
-            _ if from.is_integer() => {
-                let bits = name.trim_start_matches('U').strip_prefix("Int")?.parse::<u32>().ok()?.clamp(8, 96);
+            _ if from.is_integer() || matches!(from, T::Decimal128(_, 0)) && name != "Decimal" => {
+                let bits = name.trim_start_matches('U').strip_prefix("Int")?.parse::<u32>().ok()?.clamp(8, 126);
                 let half = 1_i128 << (bits - 1);
                 Values::Numbers(if name.starts_with('U') { 0..=2 * half - 1 } else { -half..=half - 1 }, 1)
             }
@@ -118,17 +125,20 @@ impl Domain {
             }
             (T::Utf8 | T::Binary, "FixedString", [length]) => Values::OfLength(length.parse().ok()?),
             (T::Utf8, "UUID", []) => Values::Uuids,
+            (T::Utf8, "IPv4", []) => Values::Ipv4,
+            (T::Utf8, "IPv6", []) => Values::Ipv6,
+            (T::Utf8, "JSON", _) => Values::JsonObjects,
             (T::Utf8, "Enum8" | "Enum16", items) => {
                 Values::Names(items.iter().filter_map(|item| Some(sql::unquoted(item.rsplit_once(" = ")?.0))).collect())
             }
-            (T::List(item), "Array", [inner]) => Values::Elements(Self::new(item.data_type(), inner, zone)?.into()),
+            (T::List(item), "Array", [inner]) => Values::Elements(Self::nested(item.data_type(), inner, zone)?.into()),
             (T::Map(entries, _), "Map", [key, value]) => {
                 Values::Elements(Self::new(entries.data_type(), &format!("Tuple({key}, {value})"), zone)?.into())
             }
             (T::Struct(fields), "Tuple", items) if fields.len() == items.len() => {
                 let domain = |(field, item): (&FieldRef, &&str)| match sql::split(item, ' ')[..] {
                     [name, _] if sql::unquoted(name) != *field.name() => None,
-                    [.., inner] => Self::new(field.data_type(), inner, zone),
+                    [.., inner] => Self::nested(field.data_type(), inner, zone),
                     [] => None,
                 };
                 Values::Fields(fields.iter().zip(items).map(domain).collect::<Option<_>>()?)
@@ -136,6 +146,22 @@ impl Domain {
             _ => return None,
         };
         Some(Self { is_nullable: false, values })
+    }
+
+    /// Only whole columns are [converted](Self::as_sent).
+    fn nested(from: &DataType, to: &str, zone: &str) -> Option<Self> {
+        Self::new(from, to, zone).filter(|domain| !matches!(domain.values, Values::Ipv6))
+    }
+
+    /// The column in the form that the server reads unchanged. It would take an address of 16 characters for its bytes.
+    pub(crate) fn as_sent(&self, column: &ArrayRef) -> Result<ArrayRef> {
+        let Values::Ipv6 = self.values else { return Ok(column.clone()) };
+        let octets = |text: &str| match text.parse().ok()? {
+            IpAddr::V4(address) => Some(address.to_ipv6_mapped().octets()),
+            IpAddr::V6(address) => Some(address.octets()),
+        };
+        let addresses = column.as_string::<i32>().iter().map(|text| text.and_then(octets));
+        Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(addresses, 16).map_err(Diagnostic::internal)?))
     }
 
     /// Which values of an array of its Arrow type it contains.
@@ -162,6 +188,11 @@ impl Domain {
             Values::Uuids => texts(&|text| {
                 Uuid::try_parse(text).is_ok_and(|id| id.hyphenated().encode_lower(&mut Uuid::encode_buffer()) == text)
             }),
+            Values::Ipv4 => texts(&|text| text.parse::<Ipv4Addr>().is_ok()),
+            Values::Ipv6 => texts(&|text| text.parse::<IpAddr>().is_ok()),
+            Values::JsonObjects => {
+                texts(&|text| text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok())
+            }
             Values::Elements(domain) => {
                 let (offsets, fits) = match array.as_list_opt::<i32>() {
                     Some(list) => (list.offsets(), domain.contains(list.values())),
@@ -204,6 +235,8 @@ impl Domain {
             Values::OfLength(length) => Some(format!("it must have exactly {length} bytes")),
             Values::Names(_) => Some("it must be one of the enum's names".to_owned()),
             Values::Uuids => Some("a UUID must be in lowercase, with hyphens".to_owned()),
+            Values::Ipv4 | Values::Ipv6 => Some("it must be an IP address".to_owned()),
+            Values::JsonObjects => Some("it must be a JSON object".to_owned()),
             Values::Elements(domain) => match array.as_list_opt::<i32>() {
                 Some(list) => first_broken(domain, &list.value(row)),
                 None => first_broken(domain, &array.as_map().value(row)),

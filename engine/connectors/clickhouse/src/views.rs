@@ -6,8 +6,9 @@ use serde::Deserialize;
 use tiderace_http::client::Attempt;
 
 use crate::client::Client;
+use crate::column::{Column, partition_inputs};
 use crate::sql;
-use crate::table::{Column, Window, partition_inputs};
+use crate::window::Window;
 
 /// The engines outside the MergeTree family in which a repeated row changes nothing.
 const IDEMPOTENT_ENGINES: [&str; 4] = ["Null", "Set", "EmbeddedRocksDB", "KeeperMap"];
@@ -33,15 +34,23 @@ struct Receiver {
     varying: Vec<String>,
 }
 
-/// Fails if a table that they fill, and that the user may see, has no deduplication window. Returns a clause for each table that
-/// can't recognize a repeated insert for another reason.
-pub(crate) fn check(client: &Client) -> Attempt<Vec<String>> {
+/// The tables that get the sink's rows, and that the user may see.
+#[derive(Default)]
+pub(crate) struct Receivers {
+    /// Of those in the MergeTree family.
+    pub(crate) windows: Vec<Window>,
+    /// A clause for each that can't recognize a repeated insert.
+    pub(crate) hazards: Vec<String>,
+}
+
+/// Fails if one of the tables has no deduplication window.
+pub(crate) fn check(client: &Client) -> Attempt<Receivers> {
     let settings = &client.settings;
     let written = settings.schema.fields().iter().map(|field| field.name().clone()).collect();
     let mut pending =
         vec![Receiver { database: settings.database.clone(), name: settings.table.clone(), written, varying: Vec::new() }];
     let mut seen = HashSet::new();
-    let mut hazards = Vec::new();
+    let mut found = Receivers::default();
 
     while let Some(receiver) = pending.pop() {
         let Some(relation) = receiver.describe(client)? else { continue };
@@ -53,7 +62,7 @@ pub(crate) fn check(client: &Client) -> Attempt<Vec<String>> {
             let inner = || (receiver.database.clone(), format!(".inner_id.{}", relation.uuid));
             next.push(target(&relation.create_table_query).unwrap_or_else(inner));
         } else {
-            hazards.extend(receiver.hazard(client, &relation, &columns)?);
+            receiver.check(client, &relation, &columns, &mut found)?;
             varying.extend(columns.iter().filter(|column| receiver.varies(column)).map(|column| column.name.clone()));
         }
 
@@ -69,7 +78,7 @@ pub(crate) fn check(client: &Client) -> Attempt<Vec<String>> {
         }
     }
 
-    Ok(hazards)
+    Ok(found)
 }
 
 impl Receiver {
@@ -83,18 +92,19 @@ impl Receiver {
         Ok(found.pop())
     }
 
-    fn hazard(&self, client: &Client, table: &Relation, columns: &[Column]) -> Attempt<Option<String>> {
+    fn check(&self, client: &Client, table: &Relation, columns: &[Column], found: &mut Receivers) -> Attempt<()> {
         let name = format!("{}.{}", sql::name(&self.database), sql::name(&self.name));
         let engine = table.engine.as_str();
         let why = if engine.ends_with("MergeTree") {
-            Window::read(client, &name, &sql::split(&table.engine_full, ' '))?;
+            found.windows.push(Window::read(client, &self.database, &self.name, &sql::split(&table.engine_full, ' '))?);
             let inputs = partition_inputs(columns, &|column| self.written.contains(&column.name));
             let varying = inputs.into_iter().find(|column| self.varies(column));
             varying.map(|column| format!("is partitioned by '{}', whose value may differ each time", column.name))
         } else {
             (!IDEMPOTENT_ENGINES.contains(&engine)).then(|| format!("has the engine {engine}, which has no deduplication"))
         };
-        Ok(why.map(|why| format!("a materialized view fills ClickHouse table {name}, which {why}")))
+        found.hazards.extend(why.map(|why| format!("a materialized view fills ClickHouse table {name}, which {why}")));
+        Ok(())
     }
 
     fn varies(&self, column: &Column) -> bool {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arrow::array::{BooleanArray, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{cast, filter_record_batch};
+use arrow::compute::cast;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{Changes, Rejected, RowKind, SinkWriter};
-use tiderace_connect::format::cells::row_json;
 
 use crate::block::{BYTES_MAX, Block, Joiner};
 use crate::options::Settings;
@@ -47,27 +46,14 @@ impl Writer {
         Self { settings, bindings, outlet: Outlet::Outbox(outbox.writer()), rejected: Vec::new() }
     }
 
-    fn rejection(&self, block: &Block, row: usize, code: Code, message: &str) -> Rejected {
-        let columns = self.settings.schema.fields().iter().map(AsRef::as_ref).zip(block.rows.columns());
-        let raw = row_json(columns, row, Rejected::RAW_BYTES_MAX);
-        Rejected { code, message: message.to_owned(), origin: self.settings.target(), position: None, raw }
-    }
-
     fn without_flaws(&mut self, block: Block) -> Result<Block> {
         let flaws = block.flaws(&self.bindings);
         if flaws.is_empty() {
             return Ok(block);
         }
 
-        let mut is_kept = vec![true; block.rows.num_rows()];
-        for (row, flaw) in flaws {
-            is_kept[row] = false;
-            self.rejected.push(self.rejection(&block, row, Code::FieldRange, &flaw));
-        }
-
-        let deleted =
-            block.deleted.iter().zip(&is_kept).filter_map(|(is_deleted, is_kept)| is_kept.then_some(is_deleted)).collect();
-        Ok(Block { rows: filter_record_batch(&block.rows, &BooleanArray::from(is_kept)).map_err(Diagnostic::internal)?, deleted })
+        self.rejected.extend(flaws.iter().map(|(row, flaw)| block.rejection(&self.settings, *row, Code::FieldRange, flaw)));
+        block.without(flaws.into_iter().map(|(row, _)| row))
     }
 
     /// Stores the block as records of at most `rows_max` rows.
@@ -81,14 +67,17 @@ impl Writer {
                 match &mut self.outlet {
                     Outlet::Outbox(outbox) => outbox.append(&[&record])?,
                     Outlet::Direct { publisher, joiner, .. } => {
-                        joiner.push(&record)?.map_or(Ok(()), |full| publisher.publish_block(&full))?
+                        if let Some(full) = joiner.push(&record)? {
+                            self.rejected.extend(publisher.publish_block(&full)?.into_letters());
+                        }
                     }
                 }
             } else if rows > 1 {
                 drop(record);
                 self.store(&part, rows.div_ceil(2))?;
             } else {
-                self.rejected.push(self.rejection(&part, 0, Code::RecordTooLong, &format!("the row exceeds {BYTES_MAX} bytes")));
+                let message = format!("the row exceeds {BYTES_MAX} bytes");
+                self.rejected.push(part.rejection(&self.settings, 0, Code::RecordTooLong, &message));
             }
         }
 
@@ -110,7 +99,8 @@ impl SinkWriter for Writer {
         };
 
         let block = self.without_flaws(Block { rows: rows.map_err(Diagnostic::internal)?, deleted })?;
-        self.store(&block, self.settings.rows_max)
+        self.store(&block, self.settings.rows_max)?;
+        if self.settings.refusals.policy.keeps_rows() { self.finish() } else { Ok(()) }
     }
 
     fn take_rejected(&mut self) -> Vec<Rejected> {
@@ -132,7 +122,9 @@ impl SinkWriter for Writer {
 
     fn finish(&mut self) -> Result<()> {
         if let Outlet::Direct { publisher, joiner, flushed } = &mut self.outlet {
-            joiner.take()?.map_or(Ok(()), |block| publisher.publish_block(&block))?;
+            if let Some(block) = joiner.take()? {
+                self.rejected.extend(publisher.publish_block(&block)?.into_letters());
+            }
             *flushed = Instant::now();
         }
         Ok(())

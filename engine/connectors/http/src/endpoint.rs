@@ -153,7 +153,17 @@ impl Endpoint {
 
     /// Tries once. Callers wait for the end of [`Self::pause`] first.
     pub(crate) async fn send(&self, client: &Client, request: &Request) -> Attempt<Outcome> {
-        let outcome = self.send_to_service(client, request).await.and_then(|reply| match reply.status {
+        self.outcome(self.send_to_service(client, request).await)
+    }
+
+    pub(crate) fn is_conflict(&self, reply: &Reply) -> bool {
+        let status = reply.status;
+        status == StatusCode::CONFLICT && !self.ignored.contains(status) && !self.success.contains(status)
+    }
+
+    /// What the result of [`Self::send_to_service`] means.
+    pub(crate) fn outcome(&self, reply: Attempt<Reply>) -> Attempt<Outcome> {
+        let outcome = reply.and_then(|reply| match reply.status {
             status if self.ignored.contains(status) => Ok(Outcome::Ignored),
             status if self.success.contains(status) => Ok(Outcome::Accepted(reply)),
             status if self.retried.contains(status) => Err(Fault::Unavailable(retry_reason(&reply), reply.retry_after())),
@@ -169,7 +179,7 @@ impl Endpoint {
     }
 
     /// A service's 404 may look like a gateway's. It is the service's if it comes again while another key still has its row.
-    async fn send_to_service(&self, client: &Client, request: &Request) -> Attempt<Reply> {
+    pub(crate) async fn send_to_service(&self, client: &Client, request: &Request) -> Attempt<Reply> {
         let mut reply = self.send_with_login(client, request).await?;
         if !matches!(self.ignored, Ignored::OwnNotFound) {
             return Ok(reply);

@@ -52,6 +52,7 @@ pub(crate) const RESULT_TYPES: &[&str] = &["single-value", "array"];
 pub(crate) const RETRY_STRATEGIES: &[&str] = &["fixed-delay", "exponential-delay"];
 pub(crate) const MODES: &[&str] = &["batch", "single"];
 /// A server answers 409 while it still works on a request with the same idempotency key.
+pub(crate) const SINK_RETRY_CODES: &str = "http.sink.retry-codes";
 pub(crate) const RETRY_CODES: &str = "408,409,425,429,5XX,!501,!505";
 pub(crate) const CONCURRENCY_MAX: usize = 1024;
 
@@ -123,7 +124,9 @@ pub(crate) const SINK: &[OptionSpec] = &[
         .default("30 s")
         .doc("The time limit of a request. A bare number is seconds."),
     OptionSpec::new("http.sink.success-codes", Text).default("2XX").doc("The statuses that confirm a request."),
-    OptionSpec::new("http.sink.retry-codes", Text).default(RETRY_CODES).doc("The statuses after which a request is retried."),
+    OptionSpec::new(SINK_RETRY_CODES, Text)
+        .default(RETRY_CODES)
+        .doc("The statuses after which a request is retried. Unless this is set, a lasting 409 is a refusal."),
     OptionSpec::new(DROP_CODES, Text).doc("The statuses after which a request's rows are dropped and counted."),
     OptionSpec::new(WAITS, Bool).default("true").doc("With `false`, rows are sent at once, and again after a crash."),
     OptionSpec::new(RETRIES, Integer).doc("Maximum retries of a request. Unlimited by default."),

@@ -19,6 +19,7 @@ use super::moves::Moves;
 use super::offline::{self, Leftovers, Offline, OfflineTable, SinkRun};
 use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
+use super::refused::RefusedRows;
 use super::remote::Remote;
 use super::revisions::{Revisions, table_of};
 use crate::checkpoint::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
@@ -30,6 +31,7 @@ use crate::defects::Defect;
 use crate::error::Result;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
+use crate::operators::RowPolicy;
 use crate::options::RunOptions;
 use crate::wake::{IDLE_TIMEOUT, Wake};
 
@@ -52,6 +54,8 @@ pub(crate) struct Coordinator {
     publisher: Publisher,
     /// For each of the publisher's tables, whether its rows are updated by key.
     updated: Vec<bool>,
+    /// The tables whose commits may produce dead letters.
+    refused: Vec<(SinkRef, Arc<RefusedRows>)>,
     undo: UndoLogs,
     /// The undo logs to apply before rows flow.
     inherited: Vec<Inherited>,
@@ -124,6 +128,17 @@ impl SinkShare {
     /// Set if the run does without the sink's target.
     pub(crate) fn offline(&self) -> Option<&OfflineTable> {
         self.coordinator.offline_table(&self.coordinator.sinks[self.sink].1)
+    }
+
+    /// Set if its commits may produce dead letters. They wait in their files while the run publishes nothing.
+    pub(crate) fn refused_rows(&self) -> Option<Arc<RefusedRows>> {
+        let is_published = self.is_committed() && !self.coordinator.has_offline_sinks();
+        self.coordinator.refused_rows(&self.coordinator.sinks[self.sink].1).filter(|_| is_published).cloned()
+    }
+
+    /// The version of the run's first checkpoint.
+    pub(crate) fn first_version(&self) -> u64 {
+        self.coordinator.directory.found.as_ref().map_or(0, |found| found.version) + 1
     }
 
     /// The undo log of its writer.
@@ -206,6 +221,7 @@ impl Coordinator {
             every: interval_ms.div_ceil(options.interval_ms).max(1),
             cuts_at_once: awaits_failover || !followers.is_empty() || directory.start().is_some_and(|start| start.is_imported),
             updated: tables.0.iter().map(|(_, sink)| has_updates(graph, sink)).collect(),
+            refused: refused_rows(graph, &tables, directory.path()),
             publisher: Publisher::new(tables, control.clone()),
             inherited,
             undo,
@@ -238,6 +254,9 @@ impl Coordinator {
     /// Records the run on the volume, and has the sinks fence earlier runs.
     pub(crate) fn begin(&self, state: &State, run: &JobRun) -> Result<()> {
         self.directory.record_run()?;
+        for (_, rows) in &self.refused {
+            rows.resume(self.complete())?;
+        }
         self.on_mirror(|mirror| mirror.begin(self.directory.run))?;
         if let Some(revisions) = self.revisions() {
             revisions.store(&state.revisions)?;
@@ -274,6 +293,7 @@ impl Coordinator {
                 .with_mirror(run)
                 .with_checkpoints(checkpoints.clone())
                 .with_write_history(self.undo.stamps.history(), *is_updated)
+                .with_refused_rows(self.refused_rows(sink).is_some())
                 .with_resync(self.is_resync(name));
             if is_new_target(&self.directory, name, sink) {
                 run = run.with_new_target();
@@ -281,6 +301,10 @@ impl Coordinator {
             SinkRun { name: name.clone(), sink: sink.clone(), run, checkpoints, number: self.directory.run }
         };
         self.publisher.tables.0.iter().zip(&self.updated).map(sink_run).collect()
+    }
+
+    fn refused_rows(&self, sink: &SinkRef) -> Option<&Arc<RefusedRows>> {
+        self.refused.iter().find(|(of, _)| Arc::ptr_eq(of, sink)).map(|(_, rows)| rows)
     }
 
     /// Whether a sink published with checkpoints in the run that took the last one.
@@ -532,6 +556,12 @@ impl Coordinator {
         let new_pieces = part.pieces.clone();
         self.publisher.carry_into(&mut part);
 
+        for (_, rows) in &self.refused {
+            if rows.prepare()? {
+                self.on_mirror(|mirror| mirror.persist())?;
+            }
+        }
+
         self.on_mirror(|mirror| {
             mirror.prepare(&part.cores)?;
             // A file that is intact now was intact when it was copied.
@@ -626,6 +656,11 @@ impl Coordinator {
         }
         self.on_mirror(|mirror| mirror.persist())?;
         self.control.checkpoints.published(batch.version);
+
+        for (_, rows) in &self.refused {
+            rows.release(batch.version)?;
+            self.control.wake_all();
+        }
         Ok(())
     }
 
@@ -640,6 +675,10 @@ impl Coordinator {
         for ((name, source), positions) in self.followers.iter().zip(&positions) {
             let Some(listener) = source.capabilities().checkpoint_listener else { continue };
             listener.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
+        }
+
+        for (_, rows) in &self.refused {
+            rows.complete(stored.version)?;
         }
 
         self.directory.clean(&stored)?;
@@ -687,6 +726,16 @@ impl Coordinator {
         // Each change is complete before the lock is released.
         self.collected.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A table that is itself written with dead letters has nodes that can't pass on their own.
+fn refused_rows(graph: &Graph, tables: &Tables, volume: &Path) -> Vec<(SinkRef, Arc<RefusedRows>)> {
+    let has_dead_letters = |sink: &SinkRef| {
+        let mut nodes = graph.nodes.iter().filter(|node| matches!(&node.role, Role::Sink(spec) if Arc::ptr_eq(&spec.sink, sink)));
+        sink.capabilities().stores_refused_rows && nodes.all(|node| node.policy == RowPolicy::DeadLetter)
+    };
+    let tables = tables.0.iter().filter(|(_, sink)| has_dead_letters(sink));
+    tables.map(|(name, sink)| (sink.clone(), Arc::new(RefusedRows::new(table_folder(volume, name))))).collect()
 }
 
 /// See [`JobRun::is_new_target`].

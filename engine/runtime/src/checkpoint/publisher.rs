@@ -229,6 +229,12 @@ impl Publisher {
     /// Queues the batch of the newest checkpoint. A start first queues the one that this checkpoint names as being sent.
     pub fn push(&self, batch: Batch) {
         let queue = &mut *self.queue();
+        for (_, sink, pieces) in self.tables.pieces(&batch).filter(|_| queue.sending.is_some()) {
+            if let Some(sink) = sink.capabilities().two_phase_commit {
+                sink.note_waiting(pieces);
+            }
+        }
+
         debug_assert!(queue.waiting.is_none(), "the checkpoint has taken what was waiting");
         let slot = if queue.sending.is_none() { &mut queue.sending } else { &mut queue.waiting };
         *slot = Some(Arc::new(batch));

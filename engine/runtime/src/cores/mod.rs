@@ -19,6 +19,7 @@ pub(crate) mod inline;
 pub(crate) mod netting;
 mod open;
 mod pause;
+mod refused;
 mod report;
 pub(crate) mod sink;
 pub(crate) mod source;
@@ -351,8 +352,10 @@ impl Core {
             return false;
         }
 
+        // A sink waits for a commit as late as it can, as nodes of other cores may need its marks to reach their cut.
+        let is_before_cut = matches!(self.nodes[at].stage, Stage::Sink(_)) && !self.allows(self.inboxes[at].epoch().next());
         let has_room = match &mut self.nodes[at].stage {
-            Stage::Sink(sink) => sink.has_room(),
+            Stage::Sink(sink) => sink.has_room() && !(is_before_cut && sink.awaits_commit()),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
                 self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max, self.work.time())
             }
@@ -405,7 +408,7 @@ impl Core {
             if node.sliced == self.turn || !self.has_room(at) {
                 return Ok(stepped);
             }
-            self.fire(at, &mark)?;
+            self.fire(at, mark)?;
             return Ok(if self.nodes[at].waits_since_us.is_some() { stepped } else { Stepped::Worked });
         }
 
@@ -491,7 +494,12 @@ impl Core {
     }
 
     /// Processes one slice of a mark; passes the mark on when the node is done with it.
-    fn fire(&mut self, at: usize, mark: &LaneMark) -> Result<()> {
+    fn fire(&mut self, at: usize, mut mark: LaneMark) -> Result<()> {
+        let has_input_ended = mark.mark.last;
+        if let Stage::Sink(sink) = &self.nodes[at].stage {
+            sink.delay_end(&mut mark.mark);
+        }
+
         let progress = self.call(at, |stage, cx, out| match stage {
             Stage::Operator(operator) => operator.on_mark(&mark.mark, cx, out),
             Stage::Sink(sink) => sink.on_mark(&mark.mark, cx.rows),
@@ -505,9 +513,16 @@ impl Core {
                 node.firing = None;
                 node.done = mark.mark.last;
                 node.fan_out.step(node.done, &self.control.multiplying);
-                self.inboxes[at].complete(mark);
+                self.inboxes[at].complete(&mark);
+                if let Stage::Sink(sink) = &mut node.stage
+                    && has_input_ended
+                    && !node.done
+                {
+                    sink.note_input_ended();
+                    node.firing = self.inboxes[at].aligned();
+                }
 
-                let mut passed = *mark;
+                let mut passed = mark;
                 if let Stage::Operator(operator) = &node.stage {
                     passed.mark.watermark = operator.output_watermark(mark.mark.watermark);
                     passed.idle &= !operator.owes_rows();

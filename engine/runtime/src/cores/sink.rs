@@ -16,6 +16,7 @@ use crate::checkpoint::undo::{Corrector, UndoLog, UndoRows, needs_undo_log};
 use crate::connect::{ChangelogMode, Changes, CoreInit, DirectWriter, Rejected, Ring, SinkWriter};
 use crate::control::{Control, IoThread};
 use crate::cores::netting::Netting;
+use crate::cores::refused::CommitLetters;
 use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::compact;
@@ -57,6 +58,8 @@ pub struct SinkStage {
     keeps_rows: bool,
     /// Its writer may reject rows without failing the job.
     is_lenient: bool,
+    /// Set if its commits may produce dead letters.
+    letters: Option<CommitLetters>,
     written_rows: u64,
     written_bytes: u64,
 }
@@ -98,6 +101,7 @@ impl SinkStage {
             mode: spec.mode,
             netting,
             writer,
+            letters: share.as_ref().and_then(CommitLetters::of),
             share,
             is_committed,
             keeps_rows,
@@ -112,6 +116,25 @@ impl SinkStage {
         self.netting.as_mut()
     }
 
+    /// See [`CommitLetters::delay_end`].
+    pub fn delay_end(&self, mark: &mut EpochMark) {
+        if let Some(letters) = &self.letters {
+            letters.delay_end(mark);
+        }
+    }
+
+    /// The node has completed the last mark of its input, and goes on for its dead letters.
+    pub fn note_input_ended(&mut self) {
+        if let Some(letters) = &mut self.letters {
+            letters.note_input_ended();
+        }
+    }
+
+    /// See [`CommitLetters::awaits_commit`].
+    pub fn awaits_commit(&mut self) -> bool {
+        self.letters.as_mut().is_some_and(CommitLetters::awaits_commit)
+    }
+
     /// Whether the writer has capacity.
     pub fn has_room(&mut self) -> bool {
         match &mut self.writer {
@@ -120,11 +143,11 @@ impl SinkStage {
         }
     }
 
-    /// Whether a full writer has capacity again.
+    /// Whether a full writer has capacity again, or an awaited commit has returned.
     pub fn has_news(&self) -> bool {
         match &self.writer {
             Writer::Core(_) => false,
-            Writer::Io(io) => io.was_full && io.room(),
+            Writer::Io(io) => io.was_full && io.room() || self.letters.as_ref().is_some_and(CommitLetters::has_news),
         }
     }
 
@@ -157,6 +180,10 @@ impl SinkStage {
     /// Ends the epoch of `mark`. Returns `More` if the writer is full or the slice is used up.
     pub fn on_mark(&mut self, mark: &EpochMark, rows: &mut RowAccounts) -> Result<Progress> {
         let is_accounted = self.account(rows)?;
+        if let Some(letters) = &mut self.letters {
+            letters.emit(rows)?;
+        }
+
         if let Some(netting) = &mut self.netting
             && let Some(changes) = netting.drain(rows)?
         {
@@ -205,6 +232,10 @@ impl SinkStage {
     /// Everything up to here belongs to checkpoint `version`. `last`: neither checkpoints nor rows follow.
     pub fn prepare(&mut self, version: u64, last: bool) -> Result<()> {
         let Some(share) = &self.share else { return Ok(()) };
+        if let Some(letters) = &mut self.letters {
+            letters.note_cut(version);
+        }
+
         match &mut self.writer {
             Writer::Core(writer) => writer.prepare().map(|pieces| share.deliver(version, pieces)),
             Writer::Io(io) => {

@@ -193,3 +193,17 @@ fn a_delete_keeps_its_values_only_if_the_table_refuses_defaults() {
         assert_eq!(server.sql(&format!("SELECT v FROM test.{table} WHERE deleted = 1")), deleted);
     }
 }
+
+#[test]
+fn a_null_table_feeds_its_views_once() {
+    let server = ClickHouse::start();
+    server.sql(&format!(
+        "CREATE TABLE test.o (k Int32, v Int64) ENGINE = Null; CREATE TABLE test.sums (total Int64) {APPENDS};
+         CREATE MATERIALIZED VIEW test.adding TO test.sums AS SELECT sum(v) AS total FROM test.o"
+    ));
+
+    let sql = appends(&server, "");
+    crash_while_losing(&server, &sql, "answer", ROWS, &[(1, 1), (2, 2)]);
+    resume_with(&sql, server.home.path(), &[(3, 3)]).unwrap();
+    assert_eq!(server.sql("SELECT sum(total) FROM test.sums"), "6");
+}

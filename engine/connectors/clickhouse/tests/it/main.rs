@@ -5,6 +5,10 @@ mod commits;
 mod exactly_once;
 #[path = "../../../http/tests/it/job.rs"]
 mod job;
+#[path = "../../../../tests/it/worker_connectors/refusal_suite.rs"]
+mod refusal_suite;
+mod refused;
+mod replicas;
 mod server;
 #[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]
 mod sink_suite;

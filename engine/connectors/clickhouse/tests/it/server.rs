@@ -52,7 +52,7 @@ impl ClickHouse {
         format!("connector = 'clickhouse', url = '{}', 'database-name' = 'test', 'table-name' = '{table}'", self.url)
     }
 
-    /// Loses the `request` or the `answer` of each statement that contains `text`; none if that is empty.
+    /// Loses the `request`, the `answer` or the `answer-if-accepted` of each statement that contains `text`; none if that is empty.
     pub fn lose(&self, part: &str, text: &str) {
         std::fs::write(self.home.path().join(format!("clickhouse/lose-{part}")), text).unwrap();
     }

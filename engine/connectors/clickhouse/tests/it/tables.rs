@@ -18,6 +18,11 @@ const TYPES: &[(&str, &str, &str, &str, &[&str])] = &[
     ("STRING", r"Enum8('a' = 1, 'b\', (' = 2)", "'b'', ('", r"b\', (", &["'1'"]),
     ("STRING", "Nullable(Enum8('a' = 1))", "NULL", r"\N", &["''"]),
     ("STRING", "UUID", ID, "61f0c404-5cb3-11e7-907b-a6006ad3dba0", &["'61F0C404-5CB3-11E7-907B-A6006AD3DBA0'"]),
+    ("DECIMAL(20, 0)", "UInt64", "'18446744073709551615'", "18446744073709551615", &["'18446744073709551616'", "-1"]),
+    ("STRING", "IPv4", "'10.0.0.1'", "10.0.0.1", &["'::1'", "NULL"]),
+    ("STRING", "IPv6", "'2001:db8::1:2:34'", "2001:db8::1:2:34", &["'sixteen letters.'"]),
+    ("STRING", "Nullable(IPv6)", "'10.0.0.1'", "::ffff:10.0.0.1", &[]),
+    ("STRING", "JSON", r#"'{"a": {"b": 1}}'"#, r#"{"a":{"b":1}}"#, &["'[1]'", "'{'", "NULL"]),
     ("DATE", "Date", "'2149-06-06'", "2149-06-06", &["'2149-06-07'", "'1969-12-31'"]),
     ("DATE", "Date32", "'1900-01-01'", "1900-01-01", &["'1899-12-31'", "'2300-01-01'"]),
     (
@@ -99,6 +104,8 @@ fn tables_that_would_give_wrong_rows_are_refused() {
     for (columns, definition, text) in [
         ("v INT", "v Int32) ENGINE = MergeTree ORDER BY k", "no deduplication window"),
         ("v INT", "v Int32) ENGINE = Memory", "engine Memory"),
+        ("v INT", "v Int32) ENGINE = Null", "fills no MergeTree table"),
+        ("v ARRAY<STRING>", &format!("v Array(IPv6)) {APPENDS}"), "type Array(IPv6)"),
         ("v INT", &format!("V Int32) {APPENDS}"), "no column 'v'"),
         ("v INT", &format!("v Int32 MATERIALIZED k) {APPENDS}"), "computes its column"),
         ("v DOUBLE", &format!("v Float32) {APPENDS}"), "type Float32"),

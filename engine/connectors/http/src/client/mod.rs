@@ -82,6 +82,15 @@ impl Reply {
 
 /// Waits for `work`, and cancels it if the run is aborted.
 pub fn block_on<T: Send + 'static>(run: &JobRun, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
+    block_on_with(run, work, || Ok(()))
+}
+
+/// Like [`block_on`], and calls `meanwhile` from time to time.
+pub(crate) fn block_on_with<T: Send + 'static>(
+    run: &JobRun,
+    work: impl Future<Output = T> + Send + 'static,
+    mut meanwhile: impl FnMut() -> Result<()>,
+) -> Result<T> {
     let (sender, receiver) = sync_channel(1);
     let task = RUNTIME.spawn(async move { drop(sender.send(work.await)) }).map_err(Diagnostic::internal)?;
     loop {
@@ -92,7 +101,7 @@ pub fn block_on<T: Send + 'static>(run: &JobRun, work: impl Future<Output = T> +
                 task.abort();
                 return Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted during a request"));
             }
-            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Timeout) => meanwhile().inspect_err(|_| task.abort())?,
         }
     }
 }

@@ -29,6 +29,13 @@ pub(super) fn halves(batch: &Message) -> Option<[Message; 2]> {
     }))
 }
 
+/// The row of a message that has one, without the punctuation of a batch.
+pub(super) fn only_row(message: &Message, is_batch: bool) -> &[u8] {
+    let body = &message.body[..];
+    let row = if message.media_type == JSON { elements(body).and_then(|mut rows| rows.pop()) } else { body.strip_suffix(b"\n") };
+    row.filter(|_| is_batch).unwrap_or(body)
+}
+
 /// A UUID like the batch's own key.
 fn derived_key(key: &str, half: u64) -> String {
     let [high, low] = [2 * half, 2 * half + 1].map(|seed| u128::from(XxHash3_64::oneshot_with_seed(seed, key.as_bytes())));

@@ -1,7 +1,10 @@
 //! The sink. Writers make whole requests, which wait in the outbox with their idempotency keys.
 
+mod backlog;
 mod halves;
 mod message;
+mod publisher;
+mod queue;
 mod sender;
 mod settings;
 mod writer;
@@ -18,19 +21,19 @@ use tiderace_connect::connect::{
 };
 
 use crate::delivery::Current;
-use sender::Sender;
+use publisher::Publisher;
 use settings::Settings;
 
 /// Checkpoints store the text. It lacks the URL, which may be a secret, and must be correctable while requests wait.
 const TARGET: &str = "the HTTP endpoint";
 
 pub(crate) fn plan(table: &TableSpec<'_>) -> Result<SinkRef> {
-    Ok(Arc::new(HttpSink { settings: Arc::new(Settings::read(table)?), sender: Current::default() }))
+    Ok(Arc::new(HttpSink { settings: Arc::new(Settings::read(table)?), publisher: Current::default() }))
 }
 
 struct HttpSink {
     settings: Arc<Settings>,
-    sender: Current<Sender>,
+    publisher: Current<Publisher>,
 }
 
 impl std::fmt::Debug for HttpSink {
@@ -53,6 +56,7 @@ impl PlannedSink for HttpSink {
         capabilities.is_at_least_once = !self.settings.waits_for_checkpoint;
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        self.settings.refusals.declare(capabilities);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -64,22 +68,23 @@ impl PlannedSink for HttpSink {
             history.check_unstamped(TARGET)?;
         }
         self.settings.progress.reset();
-        self.sender.set(Some(Sender::new(&self.settings, run)?));
+        self.settings.refusals.begin(run);
+        self.publisher.set(Some(Publisher::new(&self.settings, run)?));
         Ok(())
     }
 
     fn end(&self) {
-        self.sender.set(None);
+        self.publisher.set(None);
     }
 
     fn status(&self) -> ConnectorStatus {
-        let Settings { dropped_rows, refused_rows, progress, .. } = &*self.settings;
-        let counts = [("excluded_status", dropped_rows), ("refused", refused_rows)];
-        ConnectorStatus { counts: counts.map(|(cause, rows)| (cause, rows.load(Ordering::Relaxed))).into(), ..progress.status() }
+        let Settings { dropped_rows, refusals, progress, .. } = &*self.settings;
+        let counts = vec![("excluded_status", dropped_rows.load(Ordering::Relaxed)), refusals.count()];
+        ConnectorStatus { counts, ..progress.status() }
     }
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
-        Ok(Box::new(writer::Writer::new(self.sender.require()?)?))
+        Ok(Box::new(writer::Writer::new(&*self.publisher.require()?)?))
     }
 }
 
@@ -89,13 +94,20 @@ impl TwoPhaseCommit for HttpSink {
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        let sender = self.sender.require()?;
-        sender.outbox.as_ref().map_or_else(|| Outbox::refuse_unsent(pieces), |outbox| sender.publish(outbox, version, pieces))
+        let publisher = self.publisher.require()?;
+        let Some(outbox) = &publisher.outbox else { return Outbox::refuse_unsent(pieces) };
+        publisher.publish(outbox, version, pieces)
+    }
+
+    fn note_waiting(&self, pieces: &[String]) {
+        if let Some(publisher) = self.publisher.get() {
+            publisher.note_waiting(pieces);
+        }
     }
 
     fn defers_commit(&self, version: u64, pieces: &[String]) -> Result<bool> {
         // Rows that don't wait for a checkpoint would overtake them.
-        if self.settings.waits_for_checkpoint { self.sender.require()?.keep_unsent(version, pieces) } else { Ok(false) }
+        if self.settings.waits_for_checkpoint { self.publisher.require()?.keep_unsent(version, pieces) } else { Ok(false) }
     }
 
     fn piece_bytes(&self, pieces: &[String]) -> u64 {
@@ -103,7 +115,7 @@ impl TwoPhaseCommit for HttpSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        self.sender.require()?.remove_uncommitted()
+        self.publisher.require()?.remove_uncommitted()
     }
 }
 
@@ -128,6 +140,6 @@ impl CommitRecovery for HttpSink {
         }
 
         // Another connector's rows stay, and the runtime reports them.
-        if are_requests { self.sender.require()?.publish(&outbox, earlier.version, pieces) } else { Ok(()) }
+        if are_requests { self.publisher.require()?.publish(&outbox, earlier.version, pieces) } else { Ok(()) }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use arrow::datatypes::{DataType, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::jdbc::check_refused;
-use tiderace_connect::connect::table_options::ON_ERROR;
+use tiderace_connect::connect::refusals::{Policy, Refusals};
 use tiderace_connect::connect::{Options, TableSpec, parse_bytes};
 use tiderace_connect::format::records::{Encoders, RecordTable};
 use tiderace_connect::format::scalar::TimestampStandard;
@@ -16,7 +16,7 @@ use crate::delivery::Progress;
 use crate::endpoint::{Endpoint, Ignored};
 use crate::options::{
     self, BATCH_BYTES, BATCH_ROWS, BATCH_ROWS_MAX, BODY_TEMPLATE, CONCURRENCY_MAX, DROP_CODES, FENCING, FORMATS, INSERT_METHOD,
-    INSERT_METHODS, MODE, MODES, RETRIES, SINK_CONCURRENCY, SINK_PREFIX, WAITS,
+    INSERT_METHODS, MODE, MODES, RETRIES, SINK_CONCURRENCY, SINK_PREFIX, SINK_RETRY_CODES, WAITS,
 };
 use crate::template::Template;
 
@@ -40,11 +40,11 @@ pub(super) struct Settings {
     pub(super) is_changelog: bool,
     pub(super) is_fenced: bool,
     pub(super) waits_for_checkpoint: bool,
-    /// The table's own `on_error` is `skip`.
-    pub(super) skips_refused: bool,
+    /// Whether a 409 that doesn't pass is a refusal.
+    pub(super) limits_conflicts: bool,
+    pub(super) refusals: Refusals,
     pub(super) progress: Progress,
     pub(super) dropped_rows: AtomicU64,
-    pub(super) refused_rows: AtomicU64,
 }
 
 #[derive(Clone, Copy)]
@@ -117,12 +117,17 @@ impl Settings {
             is_changelog,
             is_fenced: is_changelog && options.bool(FENCING)?.unwrap_or(true),
             waits_for_checkpoint,
-            skips_refused: options.text(ON_ERROR).is_some_and(|policy| policy.trim().eq_ignore_ascii_case("skip")),
+            limits_conflicts: !options.contains(SINK_RETRY_CODES),
+            refusals: Refusals::new(Policy::of(options)),
             progress: Progress::new(endpoint.origin.clone(), options.integer(RETRIES)?),
             dropped_rows: AtomicU64::new(0),
-            refused_rows: AtomicU64::new(0),
             endpoint,
         })
+    }
+
+    /// Whether some requests must wait for earlier ones.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.key.is_some() || self.is_changelog
     }
 }
 

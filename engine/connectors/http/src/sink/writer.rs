@@ -12,7 +12,9 @@ use twox_hash::XxHash3_64;
 use uuid::Uuid;
 
 use super::message::Message;
-use super::sender::{Queue, Sender};
+use super::publisher::Publisher;
+use super::queue::Queue;
+use super::sender::Sender;
 use super::settings::{BODY_BYTES_MAX, Batching, Settings};
 use crate::delivery::renamed;
 use crate::template::{Columns, Template, Values};
@@ -28,14 +30,14 @@ pub(super) struct Writer {
 
 enum Outlet {
     Outbox(OutboxWriter),
-    Direct(Queue),
+    Direct(Arc<Sender>, Queue),
 }
 
 impl Writer {
-    pub(super) fn new(sender: Arc<Sender>) -> Result<Self> {
-        let settings = sender.settings.clone();
-        let outbox = sender.outbox.as_ref().filter(|_| settings.waits_for_checkpoint).map(Outbox::writer);
-        let outlet = outbox.map_or_else(|| Outlet::Direct(Queue::new(sender)), Outlet::Outbox);
+    pub(super) fn new(publisher: &Publisher) -> Result<Self> {
+        let settings = publisher.sender.settings.clone();
+        let outbox = publisher.outbox.as_ref().filter(|_| settings.waits_for_checkpoint).map(Outbox::writer);
+        let outlet = outbox.map_or_else(|| Outlet::Direct(publisher.sender.clone(), Queue::default()), Outlet::Outbox);
         Ok(Self { encoder: (settings.encoders)()?, settings, outlet, batch: Vec::new(), batch_rows: 0, rejected: Vec::new() })
     }
 
@@ -82,7 +84,7 @@ impl Writer {
     fn emit(&mut self, lane: u64, rows: u64, values: Values, body: Vec<u8>) -> Result<()> {
         let message = Message {
             idempotency_key: Uuid::new_v4().to_string(),
-            lane: (self.settings.key.is_some() || self.settings.is_changelog).then_some(lane),
+            lane: self.settings.is_ordered().then_some(lane),
             rows,
             media_type: self.settings.media_type.to_owned(),
             values,
@@ -92,13 +94,23 @@ impl Writer {
         self.settings.progress.note_taken(rows as usize);
         match &mut self.outlet {
             Outlet::Outbox(outbox) => outbox.append(&[message.head().as_bytes(), &message.body]),
-            Outlet::Direct(queue) => queue.push(message),
+            Outlet::Direct(_, queue) => {
+                queue.push(message);
+                if queue.is_full() { self.send_queue() } else { Ok(()) }
+            }
         }
+    }
+
+    fn send_queue(&mut self) -> Result<()> {
+        if let Outlet::Direct(sender, queue) = &mut self.outlet {
+            self.rejected.extend(queue.send(sender, || Ok(()))?.into_letters());
+        }
+        Ok(())
     }
 }
 
 impl SinkWriter for Writer {
-    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+    fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()> {
         let settings = self.settings.clone();
         let endpoint = &settings.endpoint;
         let rows = renamed(&changes.rows, &settings.schema)?;
@@ -121,7 +133,7 @@ impl SinkWriter for Writer {
                 continue;
             }
 
-            // What enters the outbox can no longer follow `on_error`.
+            // A request that can't be built must not enter the outbox.
             let values = in_head.values(row);
             if let Err(why) = endpoint.request(&endpoint.url, &values, "", None) {
                 self.rejected.push(endpoint.rejected(&rows, row, why));
@@ -135,7 +147,7 @@ impl SinkWriter for Writer {
             self.emit(XxHash3_64::oneshot(key.as_bytes()), 1, values, record.to_vec())?;
         }
 
-        Ok(())
+        if settings.refusals.policy.keeps_rows() { self.end_epoch(epoch) } else { Ok(()) }
     }
 
     fn take_rejected(&mut self) -> Vec<Rejected> {
@@ -143,14 +155,14 @@ impl SinkWriter for Writer {
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
-        if matches!(self.outlet, Outlet::Direct(_)) { self.finish() } else { Ok(()) }
+        if matches!(self.outlet, Outlet::Direct(..)) { self.finish() } else { Ok(()) }
     }
 
     fn prepare(&mut self) -> Result<Vec<String>> {
         self.end_batch()?;
         match &mut self.outlet {
             Outlet::Outbox(outbox) => outbox.prepare(),
-            Outlet::Direct(queue) => queue.flush().map(|()| Vec::new()),
+            Outlet::Direct(..) => self.send_queue().map(|()| Vec::new()),
         }
     }
 

@@ -5,6 +5,9 @@ mod job;
 mod logins;
 mod lookups;
 mod options;
+#[path = "../../../../tests/it/worker_connectors/refusal_suite.rs"]
+mod refusal_suite;
+mod refused;
 mod server;
 mod sinks;
 

@@ -36,7 +36,8 @@ use super::witness::{Blocker, Ends, Fate, Isolation, Witness};
 use crate::client::{REQUEST, RETRY, at_start};
 use crate::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage};
 use crate::connect::outbox::Outbox;
-use crate::connect::{SinkCapabilities, WriteStamp};
+use crate::connect::refusals::Refused;
+use crate::connect::{Rejected, SinkCapabilities, WriteStamp};
 use crate::error::{Code, Diagnostic, Result};
 
 /// How often the marker is written without output, as offsets expire.
@@ -100,6 +101,7 @@ struct Transaction {
     is_repair: bool,
     too_large: u64,
     invalid_timestamps: u64,
+    refused: Refused,
 }
 
 pub struct Committer {
@@ -636,7 +638,16 @@ impl Committer {
             spans: Default::default(),
             doubted: Default::default(),
         };
-        Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0, invalid_timestamps: 0 })
+        let refused = Refused::new(self.session.refusals.policy);
+        Ok(Transaction {
+            intent,
+            receipts,
+            begun: Instant::now(),
+            is_repair: false,
+            too_large: 0,
+            invalid_timestamps: 0,
+            refused,
+        })
     }
 
     /// Sends the next record of the outbox, if its partition is wanted. It gets the same partition each time.
@@ -657,12 +668,25 @@ impl Committer {
             _ if is_superseded || !is_wanted(at) => {}
             (Some(_), _) if self.session.too_large.is_allowed => open.too_large += 1,
             (_, Some(_)) if self.session.invalid_timestamps.is_allowed => open.invalid_timestamps += 1,
-            (Some(excess), _) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
-            (_, Some(reason)) => return Err(Diagnostic::new(Code::FieldRange, reason).hint(TIMESTAMP_HINT)),
+            (Some(excess), _) => {
+                open.refused.add(self.rejected(&output_record, Code::RecordTooLong, excess, TOO_LARGE_HINT)?)?
+            }
+            (_, Some(reason)) => open.refused.add(self.rejected(&output_record, Code::FieldRange, reason, TIMESTAMP_HINT)?)?,
             (None, None) => sender.send(OutputRecord { slot: Some(at), ..output_record }, &open.receipts)?,
         }
 
         Ok(())
+    }
+
+    /// Fails unless the table lets the record go.
+    fn rejected(&self, record: &OutputRecord<'_>, code: Code, message: String, hint: &str) -> Result<Rejected> {
+        if !self.session.refusals.policy.is_lenient() {
+            return Err(Diagnostic::new(code, message).hint(hint));
+        }
+
+        let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(Rejected::RAW_BYTES_MAX)]).into_owned();
+        let raw = Vec::from_iter([record.key, record.value].into_iter().flatten().map(text)).join(", ");
+        Ok(Rejected { code, message, origin: format!("topic {}", self.address.topic), position: None, raw })
     }
 
     fn mark(&self, sender: &Sender, marker: Marker) -> Result<()> {
@@ -689,12 +713,18 @@ impl Committer {
             stamps.store_published(sender, (!intent.spans.is_empty()).then_some(stamp))?;
         }
 
+        // A repair has only some records of a transaction whose letters are stored.
+        if !open.is_repair {
+            self.session.refusals.store(&format!("{} {}", intent.after.pieces, intent.first), &open.refused)?;
+        }
+
         if !intent.spans.is_empty() {
             self.store_intent(intent)?;
             step(&self.address.id, "sent")?;
         }
 
         sender.commit(&open.receipts)?;
+        self.session.refusals.note(&open.refused);
         self.session.too_large.add(&self.address.topic, open.too_large);
         self.session.invalid_timestamps.add(&self.address.topic, open.invalid_timestamps);
         if !intent.spans.is_empty() {

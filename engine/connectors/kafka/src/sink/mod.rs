@@ -31,6 +31,7 @@ use arrow::datatypes::SchemaRef;
 use crate::client::{Closing, at_start};
 use crate::connect::offline::{self, OfflineOutbox, OpenWriter};
 use crate::connect::outbox::Outbox;
+use crate::connect::refusals::{Policy, Refusals};
 use crate::connect::{
     ACCEPT_LOSS, ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, HeldPieces, JobRun, KnownTarget, PARTIAL_COMMITS,
     PlannedSink, RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
@@ -100,6 +101,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
         skips_invalid_timestamps: options.choice("sink.on-invalid-timestamp", REJECT_OR_SKIP)? == Some("skip"),
         key_is_primary: has_primary_key_as_key(table, &layout),
         skips_too_large: options.choice("sink.on-too-large", REJECT_OR_SKIP)? == Some("skip"),
+        refusals: Arc::new(Refusals::new(Policy::of(options))),
         table: table.name.to_owned(),
         plan: Arc::new(WritePlan::new(table, &layout, kind, &topic)?),
         takes,
@@ -166,6 +168,8 @@ pub struct Session {
     deliveries: Arc<Deliveries>,
     too_large: Skipped,
     invalid_timestamps: Skipped,
+    /// For the records that the topic has come to reject while they were in the outbox.
+    refusals: Arc<Refusals>,
     /// Records accepted by writers but not yet by the broker.
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
@@ -221,6 +225,7 @@ struct KafkaSink {
     accepted_loss: Option<String>,
     skips_too_large: bool,
     skips_invalid_timestamps: bool,
+    refusals: Arc<Refusals>,
     notes: Vec<String>,
     /// The session of the latest run.
     session: Mutex<Option<Arc<Session>>>,
@@ -250,6 +255,7 @@ impl KafkaSink {
     }
 
     fn new_session(&self, run: &JobRun, login: Arc<Login>, limits: Limits) -> Result<Arc<Session>> {
+        self.refusals.begin(run);
         Ok(Arc::new(Session {
             run: run.clone(),
             limits,
@@ -260,6 +266,7 @@ impl KafkaSink {
             deliveries: Arc::default(),
             too_large: Skipped::new("too_large", self.skips_too_large),
             invalid_timestamps: Skipped::new("invalid_timestamp", self.skips_invalid_timestamps),
+            refusals: self.refusals.clone(),
             unsent: 0.into(),
             waits_for: Mutex::default(),
             held: HeldPieces::default(),
@@ -384,6 +391,7 @@ impl PlannedSink for KafkaSink {
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
         capabilities.offline_outbox = self.is_exactly_once.then_some(self);
+        self.refusals.declare(capabilities);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -476,10 +484,15 @@ impl PlannedSink for KafkaSink {
     fn status(&self) -> ConnectorStatus {
         let Some(session) = lock(&self.session).clone() else { return ConnectorStatus::default() };
         let waits_for = lock(&session.waits_for).clone();
+        let refused = Some(session.refusals.count()).filter(|(_, count)| *count > 0);
         ConnectorStatus {
             behind: Some(session.unsent.load(Relaxed)),
             waits_for,
-            counts: [&session.too_large, &session.invalid_timestamps].into_iter().filter_map(Skipped::count).collect(),
+            counts: [&session.too_large, &session.invalid_timestamps]
+                .into_iter()
+                .filter_map(Skipped::count)
+                .chain(refused)
+                .collect(),
         }
     }
 

@@ -282,6 +282,30 @@ fn a_record_in_the_outbox_that_has_become_too_large_waits_for_the_user() {
 }
 
 #[test]
+fn a_record_in_the_outbox_that_has_become_too_large_follows_on_error() {
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["grown", "grown-out", "grown-letters"] {
+        broker.topic(topic, 1);
+    }
+    broker.send("grown", ["x".repeat(5000), "small".to_owned()].map(|value| (0, "NULL", value)));
+
+    let sql = |more: &[&str]| {
+        broker.table("t (s STRING)", "grown", &[EARLIEST, "'format' = 'raw'"])
+            + &broker.table("letters (raw STRING)", "grown-letters", &["'format' = 'raw'"])
+            + &broker.table("o (s STRING)", "grown-out", &[&[ONCE, "'format' = 'raw'"], more].concat())
+            + "INSERT INTO o SELECT s FROM t;"
+    };
+    drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
+
+    let options = ["'properties.max.request.size' = '2000'", "'on_error' = 'dead_letter(letters)'"];
+    let pipeline = revision(&sql(&options), directory.path(), 1);
+    until(|| broker.values("grown-letters", 1) == ["x".repeat(5000)]);
+    assert_eq!(broker.values("grown-out", 1), ["small"]);
+    assert_eq!(status(&pipeline, "o").counts, [("refused", 1)]);
+}
+
+#[test]
 fn no_damage_of_an_outbox_passes() {
     let folder = tempfile::tempdir().unwrap();
     let outbox = Outbox::open(folder.path()).unwrap();

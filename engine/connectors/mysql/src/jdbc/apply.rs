@@ -5,8 +5,10 @@
 
 use std::collections::HashSet;
 
-use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::error::{Code, Diagnostic, record};
+use tiderace_connect::connect::Rejected;
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::refusals::{self, Policy, Refused};
 
 use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
 use super::sample;
@@ -35,20 +37,19 @@ const INVALID: &[u64] =
 struct Table {
     sink: usize,
     layout: Layout,
-    skips_rows: bool,
+    policy: Policy,
     statement_bytes_max: usize,
     waiting: Vec<Change<'static>>,
     /// Why the last change was blocked.
     obstacle: Option<Fault>,
-    refused: u64,
+    refused: Refused,
     last_keys: Vec<String>,
 }
 
 /// What a transaction has done for one sink.
 #[derive(Clone, Default)]
 pub struct Applied {
-    /// The number of rows that were skipped.
-    pub refused: u64,
+    pub refused: Refused,
     /// As literals. They include those of deletes.
     pub last_keys: Vec<String>,
 }
@@ -94,7 +95,7 @@ impl Table {
 
         drop(statement);
         let is_blocked = fault.has_number(BLOCKED) || !self.layout.key.is_empty() && fault.has_number(&[DUPLICATE, OTHER_KEY]);
-        let is_skipped = self.skips_rows && (is_too_long || fault.has_number(INVALID));
+        let is_skipped = self.policy.is_lenient() && (is_too_long || fault.has_number(INVALID));
         match changes.len() {
             2.. if is_too_long || is_blocked || is_skipped => {
                 return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.send(connection, half));
@@ -103,7 +104,7 @@ impl Table {
                 self.waiting.push(first.to_owned());
                 self.obstacle = Some(fault);
             }
-            _ if is_skipped => self.refused += 1,
+            _ if is_skipped => self.refuse(first, &fault)?,
             _ if fault.has_number(INVALID) => return Err(self.refusal(fault)),
             _ => return Err(fault),
         }
@@ -130,15 +131,15 @@ impl Table {
         }
 
         let before = self.waiting.clone();
-        let refused = self.refused;
+        let refused = self.refused.count();
         connection.execute("SAVEPOINT replacing")?;
         self.remove_blocked(connection)?;
         self.retry(connection, false)?;
 
-        let is_done = self.refused == refused && self.waiting.iter().all(|change| change.is_delete);
+        let is_done = self.refused.count() == refused && self.waiting.iter().all(|change| change.is_delete);
         if !is_done {
             self.waiting = before;
-            self.refused = refused;
+            self.refused.truncate(refused);
             connection.execute("ROLLBACK TO replacing")?;
         }
 
@@ -148,7 +149,7 @@ impl Table {
     /// A row whose new parent is blocked may have to outlast the delete of its old one, which would cascade through it to others.
     fn detach(&mut self, connection: &mut Connection) -> Attempt<bool> {
         let lacks_parent = self.obstacle.as_ref().is_some_and(|fault| fault.has_number(NO_PARENT));
-        if lacks_parent && self.layout.is_referenced && self.can_replace() && !self.skips_rows {
+        if lacks_parent && self.layout.is_referenced && self.can_replace() && !self.policy.is_lenient() {
             self.remove_blocked(connection)?;
         }
         Ok(false)
@@ -186,6 +187,20 @@ impl Table {
         connection.execute("SET foreign_key_checks = 1")
     }
 
+    fn refuse(&mut self, change: &Change<'_>, fault: &Fault) -> Attempt<()> {
+        let why = match fault {
+            _ if fault.has_number(&[OTHER_KEY]) => "the row of another key has its key or a unique value".to_owned(),
+            Fault::Refused(why) => record::value(why),
+            _ => "it is larger than max_allowed_packet".to_owned(),
+        };
+
+        let origin = self.layout.table.clone();
+        let what = if change.is_delete { "the deletion of a row" } else { "a row" };
+        let message = format!("MySQL has refused {what} of {origin}: {why}");
+        let raw = change.values.to_string();
+        Ok(self.refused.add(Rejected { code: Code::DatabaseRefused, message, origin, position: None, raw })?)
+    }
+
     fn too_long(&self, bytes: usize) -> Fault {
         let message =
             format!("a row for {} needs a statement of {bytes} bytes, which is more than the server accepts", self.layout.table);
@@ -206,7 +221,7 @@ impl Table {
         };
 
         let error = Diagnostic::new(Code::DatabaseRefused, format!("table {} has refused a row: {why}", self.layout.table));
-        error.hint(format!("{remedy}; or to lose such rows, set 'on_error' = 'skip' for the sink")).into()
+        error.hint(format!("{remedy}; {}", refusals::HINT)).into()
     }
 }
 
@@ -233,7 +248,7 @@ impl<'a> Changes<'a> {
     }
 
     /// `sink` numbers the transaction's sinks.
-    pub fn add(&mut self, sink: usize, skips_rows: bool, layout: &Layout, batch: &Batch) -> Attempt<()> {
+    pub fn add(&mut self, sink: usize, policy: Policy, layout: &Layout, batch: &Batch) -> Attempt<()> {
         let at = self.tables.iter().position(|table| table.sink == sink && table.layout == *layout).unwrap_or(self.tables.len());
         if at == self.tables.len() {
             let layout = layout.clone();
@@ -241,11 +256,11 @@ impl<'a> Changes<'a> {
             self.tables.push(Table {
                 sink,
                 layout,
-                skips_rows,
+                policy,
                 statement_bytes_max,
                 waiting: Vec::new(),
                 obstacle: None,
-                refused: 0,
+                refused: Refused::new(policy),
                 last_keys: Vec::new(),
             });
         }
@@ -255,8 +270,8 @@ impl<'a> Changes<'a> {
         if waiting.sum::<usize>() > WAITING_BYTES_MAX { self.settle() } else { Ok(()) }
     }
 
-    pub fn add_pieces(&mut self, sink: usize, skips_rows: bool, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
-        self.read(sink, skips_rows, outbox, pieces, None)
+    pub fn add_pieces(&mut self, sink: usize, policy: Policy, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
+        self.read(sink, policy, outbox, pieces, None)
     }
 
     /// Deletes the rows whose keys the pieces leave no row for. Call it before they are added.
@@ -284,7 +299,7 @@ impl<'a> Changes<'a> {
 
         // The table itself refuses the keys that are skipped here.
         let mut kept = Changes::new(self.connection)?;
-        kept.read(sink, true, outbox, pieces, Some(&keys))?;
+        kept.read(sink, Policy::Skip, outbox, pieces, Some(&keys))?;
         kept.settle()?;
 
         let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
@@ -309,13 +324,13 @@ impl<'a> Changes<'a> {
     }
 
     /// With a layout of `keys`, only they are written, to its table.
-    fn read(&mut self, sink: usize, skips_rows: bool, outbox: &Outbox, pieces: &[String], keys: Option<&Layout>) -> Attempt<()> {
+    fn read(&mut self, sink: usize, policy: Policy, outbox: &Outbox, pieces: &[String], keys: Option<&Layout>) -> Attempt<()> {
         let mut layout = None;
         let mut batch = Batch::default();
         let mut fault = None;
         let mut flush = |layout: Option<&Layout>, batch: &mut Batch| match batch.rows() {
             0 => Ok(()),
-            _ => self.add(sink, skips_rows, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
+            _ => self.add(sink, policy, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
         };
         let read = outbox.read(pieces, &mut |record| {
             let (new, change) = Change::load(record).ok_or_else(unknown_format)?;
@@ -337,11 +352,14 @@ impl<'a> Changes<'a> {
         self.settle()?;
         let mut applied = vec![Applied::default(); sinks];
         for table in self.tables {
-            applied[table.sink].refused += table.refused;
+            let applied = &mut applied[table.sink];
             // The server might also refuse the key of a skipped row in a query.
-            if table.refused == 0 {
-                applied[table.sink].last_keys = table.last_keys;
+            if table.refused.count() == 0 {
+                applied.last_keys = table.last_keys;
             }
+            // The table's rows know the policy.
+            let earlier = std::mem::replace(&mut applied.refused, table.refused);
+            applied.refused.append(earlier)?;
         }
 
         Ok(applied)
@@ -370,10 +388,13 @@ impl<'a> Changes<'a> {
         }
 
         for table in self.tables.iter_mut().filter(|table| !table.waiting.is_empty()) {
-            if let Some(fault) = table.obstacle.take().filter(|_| !table.skips_rows) {
-                return Err(table.refusal(fault));
+            let obstacle = match table.obstacle.take() {
+                Some(fault) if !table.policy.is_lenient() => return Err(table.refusal(fault)),
+                obstacle => obstacle.unwrap_or_else(|| Fault::Refused("another row blocks it".to_owned())),
+            };
+            for change in std::mem::take(&mut table.waiting) {
+                table.refuse(&change, &obstacle)?;
             }
-            table.refused += std::mem::take(&mut table.waiting).len() as u64;
         }
 
         Ok(())

@@ -17,6 +17,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::refusals::Refused;
 use tiderace_connect::connect::{
     ACCEPT_LOSS, HeldPieces, JobRun, KnownTarget, RunCheckpoints, SinkCapabilities, TargetIdentity, WriteHistory, WriteStamp,
 };
@@ -353,22 +354,22 @@ impl Ledger {
     }
 
     /// Writes rows of an at-least-once sink.
-    pub fn write(&self, layout: &Layout, batch: &Batch) -> Result<()> {
+    pub fn write(&self, layout: &Layout, batch: &Batch) -> Result<Refused> {
         let work = |connection: &mut Connection| {
             self.check_owner(connection, CommitRecord::lock)?;
             let (count, is_new) =
                 self.commits.as_ref().map_or(Ok((0, true)), |commits| commits.advance(connection, &self.settings))?;
             if !is_new {
-                return Ok((count, 0));
+                return Ok((count, Refused::default()));
             }
 
             let created = self.before_write(connection)?;
             let mut changes = Changes::new(connection)?;
-            changes.add(0, self.settings.skips_rows, layout, batch)?;
+            changes.add(0, self.settings.refusals.policy, layout, batch)?;
 
             let applied = &changes.finish(1)?[0];
             self.after_write(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()), applied)?;
-            Ok((count, applied.refused))
+            Ok((count, applied.refused.clone()))
         };
 
         let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
@@ -379,8 +380,8 @@ impl Ledger {
             }
             Ok(refused)
         })?;
-        self.settings.note_sent(batch.rows(), refused);
-        Ok(())
+        self.settings.note_sent(batch.rows(), &refused);
+        Ok(refused)
     }
 
     /// Call it before a checkpoint.
@@ -457,12 +458,13 @@ impl Ledger {
                 if SinkCapabilities::is_replacement(pieces) {
                     changes.delete_others(*at, &ledger.target, &published.outbox, pieces)?;
                 }
-                changes.add_pieces(*at, ledger.settings.skips_rows, &published.outbox, pieces)?;
+                changes.add_pieces(*at, ledger.settings.refusals.policy, &published.outbox, pieces)?;
             }
 
             let applied = changes.finish(loads.len())?;
             for (at, load, created) in &new {
                 load.ledger.after_write(connection, created, load.stamp, &applied[*at])?;
+                load.ledger.settings.refusals.store(&load.pieces.concat(), &applied[*at].refused)?;
             }
             Ok(applied)
         };
@@ -472,7 +474,7 @@ impl Ledger {
         })?;
 
         loads.iter().zip(applied).try_for_each(|(load, applied)| {
-            load.ledger.settings.note_sent(Outbox::records(load.pieces), applied.refused);
+            load.ledger.settings.note_sent(Outbox::records(load.pieces), &applied.refused);
             load.published.outbox.note_sent(version, load.pieces)
         })
     }

@@ -13,10 +13,10 @@ use tiderace_base::sync::lock;
 use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
-use tiderace_connect::connect::table_options::ON_ERROR;
+use tiderace_connect::connect::refusals::{self, Policy, Refusals, Refused};
 use tiderace_connect::connect::{
-    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
-    SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
+    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, Rejected, RowKind,
+    RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
 };
 
 use super::changes::{Batch, Change, Layout};
@@ -42,11 +42,10 @@ pub struct Settings {
     pub schema: SchemaRef,
     pub key: Vec<usize>,
     pub delivery: Delivery,
-    pub skips_rows: bool,
+    pub refusals: Refusals,
     pub evolves_schema: bool,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
-    refused: AtomicU64,
 }
 
 impl Settings {
@@ -55,12 +54,10 @@ impl Settings {
         run.checkpoints.as_ref().filter(|_| self.delivery.is_exactly_once != Some(false))
     }
 
-    pub fn note_sent(&self, rows: u64, refused: u64) {
+    pub fn note_sent(&self, rows: u64, refused: &Refused) {
         // Rows from an earlier process were never counted.
         self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
-        if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
-            tracing::warn!(sink = self.name, "MySQL has refused rows, and the job goes on without them");
-        }
+        self.refusals.note(refused);
     }
 }
 
@@ -69,7 +66,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
     let options = spec.options;
     if options.contains(DEAD_LETTER_TABLE) {
         let error = options.invalid(DEAD_LETTER_TABLE, "is not supported for MySQL");
-        return Err(error.hint(format!("remove it; '{ON_ERROR}' = 'skip' drops and counts the rows that the server refuses")));
+        return Err(error.hint(format!("remove it; {}", refusals::HINT)));
     }
 
     let commit_table = match options.text(COMMIT_TABLE) {
@@ -81,10 +78,9 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         schema: spec.schema.clone(),
         key: spec.primary_key.clone(),
         delivery: Delivery::read(options)?,
-        skips_rows: options.choice(ON_ERROR, &["fail", "skip"])? == Some("skip"),
+        refusals: Refusals::new(Policy::of(options)),
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
         unsent: AtomicU64::new(0),
-        refused: AtomicU64::new(0),
         address,
         table,
         commit_table,
@@ -137,6 +133,7 @@ impl PlannedSink for Sink {
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
+        self.settings.refusals.declare(capabilities);
     }
 
     fn target(&self) -> Option<String> {
@@ -146,6 +143,7 @@ impl PlannedSink for Sink {
     fn begin(&self, run: &JobRun) -> Result<()> {
         let settings = &self.settings;
         settings.delivery.check(run)?;
+        settings.refusals.begin(run);
         settings.unsent.store(0, Ordering::Relaxed);
 
         let ledger = (run.worker() == 0).then(|| Ledger::claim(settings, run)).transpose()?;
@@ -189,7 +187,7 @@ impl PlannedSink for Sink {
         ConnectorStatus {
             behind: Some(self.settings.unsent.load(Ordering::Relaxed)),
             waits_for: self.ledger().and_then(|ledger| ledger.session.monitor.waiting.get()),
-            counts: vec![("refused", self.settings.refused.load(Ordering::Relaxed))],
+            counts: vec![self.settings.refusals.count()],
         }
     }
 
@@ -295,6 +293,7 @@ struct Writer {
     values: String,
     batch: Batch,
     flushed: Instant,
+    rejected: Vec<Rejected>,
 }
 
 impl Writer {
@@ -309,6 +308,7 @@ impl Writer {
             values: String::new(),
             batch: Batch::default(),
             flushed: Instant::now(),
+            rejected: Vec::new(),
         }
     }
 
@@ -321,7 +321,7 @@ impl Writer {
             && self.batch.rows() > 0
         {
             self.flushed = Instant::now();
-            ledger.write(&self.layout, &self.batch)?;
+            self.rejected.extend(ledger.write(&self.layout, &self.batch)?.into_letters());
             self.batch.clear();
         }
         Ok(())
@@ -361,7 +361,11 @@ impl SinkWriter for Writer {
         }
 
         let is_due = if self.layout.merges_keys() { self.batch.bytes() >= EPOCH_BYTES_MAX } else { self.is_full() };
-        if is_due { self.flush() } else { Ok(()) }
+        if is_due || self.settings.refusals.policy.keeps_rows() { self.flush() } else { Ok(()) }
+    }
+
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {

@@ -13,7 +13,7 @@ use super::block::Target;
 use super::known_table::KnownTable;
 use super::ledger::Ledger;
 use super::ordered;
-use super::refusals::Refusals;
+use super::refusals::Handling;
 use super::sink::Settings;
 use super::stamps::Stamps;
 use crate::connection::{Connection, literal};
@@ -26,7 +26,7 @@ static MEMBERS: Mutex<Vec<Weak<Member>>> = Mutex::new(Vec::new());
 pub struct Member {
     pub settings: Arc<Settings>,
     pub ledger: Ledger,
-    pub refusals: Refusals,
+    pub refusals: Handling,
     pub stamps: Option<Stamps>,
     pub known: Option<Arc<KnownTable>>,
     /// See [`ordered::may_stage`].
@@ -58,7 +58,7 @@ impl Member {
         target: &Target,
         checkpoints: &RunCheckpoints,
         ledger: Ledger,
-        refusals: Refusals,
+        refusals: Handling,
         checks: TargetChecks,
     ) -> PgResult<Arc<Self>> {
         let TargetChecks { stamps, known } = checks;
@@ -177,6 +177,6 @@ fn linked(mut rest: Vec<Arc<Member>>) -> Vec<Vec<Arc<Member>>> {
     }
 
     // A sink that skips rows makes deferred constraints immediate for the rest of the transaction.
-    sets.sort_by_key(|set| set.iter().any(|member| member.refusals != Refusals::Fail));
+    sets.sort_by_key(|set| set.iter().any(|member| member.refusals.policy.is_lenient()));
     sets
 }

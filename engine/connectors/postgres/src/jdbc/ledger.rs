@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::refusals::{Refusals, Refused};
 use tiderace_connect::connect::{RunCheckpoints, SinkCapabilities};
 
 use super::block::Target;
 use super::fence::EVICT_AFTER;
 use super::ordered::Stages;
-use super::refusals::Refusals;
+use super::refusals::Handling;
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal, parsed, refusal};
 use crate::fault::{PgResult, TICK};
@@ -211,7 +212,8 @@ impl Ledger {
 pub struct Load<'a> {
     pub ledger: &'a Ledger,
     pub target: &'a Target,
-    pub refusals: &'a Refusals,
+    pub refusals: &'a Handling,
+    pub letters: &'a Refusals,
     pub pieces: &'a [String],
     /// The statement that [stamps](super::stamps) the target, if the rows are updates.
     pub stamp: Option<String>,
@@ -225,25 +227,27 @@ pub struct LoadSet<'a> {
     pub is_ordered: bool,
 }
 
-/// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many of each load it refused.
-pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<u64>> {
+/// Applies a checkpoint's rows in one transaction, unless the database has them; returns those of each load that it refused.
+pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<Refused>> {
     let mut refused = Vec::new();
+    let mut applied = Vec::new();
     connection.execute(BEGIN)?;
 
     for LoadSet { server, loads, is_ordered } in sets {
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
         let is_ordered = *is_ordered || loads.iter().any(|load| SinkCapabilities::is_replacement(load.pieces));
-        for Load { ledger, target, refusals, pieces, stamp } in loads {
+        for Load { ledger, target, refusals, letters, pieces, stamp } in loads {
             let Ledger { table, id, .. } = ledger;
             let at = refused.len();
-            refused.push(0);
+            refused.push(Refused::new(refusals.policy));
 
             let (verdict, _) = ledger.lock(connection, version, |owner| (owner != ledger.owner).then_some(Rival::Process))?;
             if verdict == Verdict::Skip {
                 continue;
             }
 
+            applied.push((at, letters, pieces));
             if let Some(stamp) = stamp {
                 connection.execute(stamp)?;
             }
@@ -254,15 +258,19 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
                     stages.delete_other_rows(connection, at, refusals, target)?;
                 }
             } else {
-                ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
+                ledger.each_block(pieces, |bytes| Ok(refused[at].append(refusals.apply(connection, bytes)?)?))?;
             }
 
             connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
         }
 
         for (at, rows) in stages.apply(connection)? {
-            refused[at] += rows;
+            refused[at].append(rows)?;
         }
+    }
+
+    for (at, letters, pieces) in applied {
+        letters.store(&pieces.concat(), &refused[at])?;
     }
 
     connection.execute("COMMIT")?;

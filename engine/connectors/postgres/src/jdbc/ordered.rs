@@ -4,12 +4,14 @@
 //! valid. So they are staged in temporary tables, reduced to the last one of each key, and applied in rounds. A change that other
 //! rows block stays staged for the next round. Upserts go before cascading deletes, which would otherwise remove rows that have moved.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::Write as _;
 use std::ops::Range;
 
+use tiderace_connect::connect::refusals::Refused;
+
 use super::block::{self, Target};
-use super::refusals::{Refusals, refusal, try_part};
+use super::refusals::{Handling, refusal, try_part};
 use crate::catalog::attributes;
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, PgResult};
@@ -58,10 +60,10 @@ struct Stage<'a> {
     /// The temporary table.
     name: String,
     target: Target,
-    refusals: &'a Refusals,
+    refusals: &'a Handling,
     /// Changes are numbered from 0 to this.
     end: Cell<u64>,
-    refused: Cell<u64>,
+    refused: RefCell<Refused>,
     is_indexed: Cell<bool>,
     /// Deleting a row may delete or change others.
     cascades: bool,
@@ -81,7 +83,7 @@ pub struct Stages<'a> {
 
 impl<'a> Stages<'a> {
     /// Stages a block of the sink with this number. Referenced tables should come before those that refer to them.
-    pub fn add(&mut self, connection: &mut Connection, sink: usize, refusals: &'a Refusals, bytes: &[u8]) -> PgResult<()> {
+    pub fn add(&mut self, connection: &mut Connection, sink: usize, refusals: &'a Handling, bytes: &[u8]) -> PgResult<()> {
         let (head, lines) = block::read(bytes)?;
         // Statements that write different columns have a stage each.
         let found = self.stages.iter().position(|stage| stage.sink == sink && stage.target == head.target);
@@ -99,8 +101,7 @@ impl<'a> Stages<'a> {
             }
             connection.copy(&format!("COPY {} FROM STDIN", stage.name), &numbered)
         })?;
-        stage.refused.update(|count| count + refused);
-        Ok(())
+        Ok(stage.refused.borrow_mut().append(refused)?)
     }
 
     /// Stages a delete for each row of `target` that the sink has no upsert for. Call it after its last block.
@@ -108,7 +109,7 @@ impl<'a> Stages<'a> {
         &mut self,
         connection: &mut Connection,
         sink: usize,
-        refusals: &'a Refusals,
+        refusals: &'a Handling,
         target: &Target,
     ) -> PgResult<()> {
         if self.stages.iter().all(|stage| stage.sink != sink) {
@@ -147,8 +148,8 @@ impl<'a> Stages<'a> {
         ))
     }
 
-    /// Applies all changes; returns the sinks' numbers with how many of their rows were refused.
-    pub fn apply(self, connection: &mut Connection) -> PgResult<Vec<(usize, u64)>> {
+    /// Applies all changes; returns the sinks' numbers with their refused rows.
+    pub fn apply(self, connection: &mut Connection) -> PgResult<Vec<(usize, Refused)>> {
         for stage in &self.stages {
             stage.keep_last(connection)?;
         }
@@ -168,7 +169,7 @@ impl<'a> Stages<'a> {
         // Deletes first: they must still see the blocked upserts.
         self.round(connection, Kind::Delete, true)?;
         self.round(connection, Kind::Upsert, true)?;
-        Ok(self.stages.iter().map(|stage| (stage.sink, stage.refused.get())).collect())
+        Ok(self.stages.iter().map(|stage| (stage.sink, stage.refused.take())).collect())
     }
 
     /// Tries all changes of a kind; returns whether fewer are left. In the last round, blocked changes are refused.
@@ -204,7 +205,7 @@ impl<'a> Stages<'a> {
         };
 
         let may_wait = !is_last && BLOCKED_STATES.contains(&state.as_str()) && self.blocked.get() < BLOCKED_MAX;
-        if !may_wait && *stage.refusals == Refusals::Fail {
+        if !may_wait && !stage.refusals.policy.is_lenient() {
             return Err(Fault::Refused { state, message });
         }
 
@@ -289,7 +290,7 @@ impl<'a> Stage<'a> {
         connection: &mut Connection,
         number: usize,
         sink: usize,
-        refusals: &'a Refusals,
+        refusals: &'a Handling,
         target: &Target,
     ) -> PgResult<Self> {
         let name = format!("pg_temp.tiderace_stage_{sink}_{number}");
@@ -322,7 +323,7 @@ impl<'a> Stage<'a> {
             target: target.clone(),
             refusals,
             end: Cell::default(),
-            refused: Cell::default(),
+            refused: Refused::new(refusals.policy).into(),
             is_indexed: Cell::default(),
             cascades,
             may_replace,
@@ -397,7 +398,7 @@ impl<'a> Stage<'a> {
             list(self.target.columns.iter().map(|column| format!("{} COLLATE \"C\"", escaped(column))))
         ))?;
 
-        self.refused.update(|count| count + 1);
-        self.refusals.keep(connection, &self.target.table, kind == Kind::Delete, message, &values)
+        let row = self.refusals.keep(connection, &self.target.table, kind == Kind::Delete, message, &values)?;
+        Ok(self.refused.borrow_mut().add(row)?)
     }
 }

@@ -1,22 +1,21 @@
 //! Rows that the database refuses. Its errors don't identify the row, so a block is bisected under savepoints until one is left.
 
-use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::Options;
+use tiderace_base::error::{Code, Diagnostic, Result, record};
 use tiderace_connect::connect::jdbc::DEAD_LETTER_TABLE;
-use tiderace_connect::connect::table_options::ON_ERROR;
+use tiderace_connect::connect::refusals::{self, Policy, Refused};
+use tiderace_connect::connect::{Options, Rejected};
 
 use super::block::{self, Head};
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal};
 use crate::fault::{Fault, PgResult};
 
-/// The policy for refused rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusals {
-    Fail,
-    Skip,
-    /// They go to this table of the same database, in the same transaction.
-    Keep(String),
+/// What becomes of refused rows.
+#[derive(Clone, Debug, Default)]
+pub struct Handling {
+    pub policy: Policy,
+    /// They also go to this table of the same database, in the same transaction.
+    table: Option<String>,
 }
 
 /// Whether an SQLSTATE is about a value or a constraint.
@@ -30,7 +29,9 @@ pub fn advised(fault: Fault, diagnose: impl FnOnce(Fault) -> Diagnostic) -> Diag
         return diagnose(fault);
     }
     diagnose(fault).hint(format!(
-        "alter the table so that it accepts the row, or set '{DEAD_LETTER_TABLE}' = 'refused' to store such rows in the database"
+        "alter the table so that it accepts the row, or set '{DEAD_LETTER_TABLE}' = 'refused' to store such rows in the database; \
+         or, {}",
+        refusals::HINT
     ))
 }
 
@@ -57,19 +58,19 @@ pub fn refusal(state: &str, message: &str) -> String {
 /// Sends some lines of a block.
 type SendLines<'a> = dyn Fn(&mut Connection, &[u8]) -> PgResult<()> + 'a;
 
-impl Refusals {
+impl Handling {
     pub fn read(options: &Options) -> Result<Self> {
-        match (options.text(DEAD_LETTER_TABLE), options.text(ON_ERROR)) {
-            (Some(""), _) => Err(options.invalid(DEAD_LETTER_TABLE, "must name a table")),
-            (Some(table), _) => Ok(Self::Keep(table.to_owned())),
-            (None, Some(word)) if word.trim().eq_ignore_ascii_case("skip") => Ok(Self::Skip),
-            (None, _) => Ok(Self::Fail),
+        match options.text(DEAD_LETTER_TABLE) {
+            Some("") => Err(options.invalid(DEAD_LETTER_TABLE, "must name a table")),
+            // For the job, such rows are skipped.
+            Some(table) => Ok(Self { policy: Policy::Skip, table: Some(table.to_owned()) }),
+            None => Ok(Self { policy: Policy::of(options), table: None }),
         }
     }
 
-    /// Returns the policy with its table's name quoted; creates that table if it is missing, and checks write permission.
+    /// Returns it with its table's name quoted; creates that table if it is missing, and checks write permission.
     pub fn open(&self, connection: &mut Connection) -> PgResult<Self> {
-        let Self::Keep(name) = self else { return Ok(self.clone()) };
+        let Some(name) = &self.table else { return Ok(self.clone()) };
         let table: String = connection
             .value(&format!("SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident({})) part", literal(name)))?;
         if connection.value::<String>(&format!("SELECT to_regclass({})", literal(&table)))?.is_empty() {
@@ -80,11 +81,11 @@ impl Refusals {
         }
 
         connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
-        full_name(connection, &table).map(Self::Keep)
+        Ok(Self { table: Some(full_name(connection, &table)?), ..*self })
     }
 
-    /// Applies the bytes of a block, inside a transaction; returns how many rows were refused.
-    pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> PgResult<u64> {
+    /// Applies the bytes of a block, inside a transaction.
+    pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> PgResult<Refused> {
         let (head, lines) = block::read(bytes)?;
         self.check_at_once(connection)?;
         self.sift(connection, &head, lines, &|connection, lines| block::apply(connection, &head, lines))
@@ -92,28 +93,31 @@ impl Refusals {
 
     /// Unless a refusal fails the job: a deferred constraint would fail at commit, too late to roll back a single row.
     pub fn check_at_once(&self, connection: &mut Connection) -> PgResult<()> {
-        if *self == Self::Fail { Ok(()) } else { connection.execute("SET CONSTRAINTS ALL IMMEDIATE") }
+        if self.policy.is_lenient() { connection.execute("SET CONSTRAINTS ALL IMMEDIATE") } else { Ok(()) }
     }
 
-    /// Sends lines; returns how many were refused.
-    pub fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8], send: &SendLines<'_>) -> PgResult<u64> {
-        if *self == Self::Fail {
-            return send(connection, lines).map(|()| 0);
-        }
-        let Some((state, message)) = try_part(connection, |connection| send(connection, lines))? else { return Ok(0) };
-
-        let each = lines.split_inclusive(|byte| *byte == b'\n');
-        let half: usize = each.clone().take(each.count() / 2).map(<[u8]>::len).sum();
-        if half > 0 {
-            return Ok(self.sift(connection, head, &lines[..half], send)? + self.sift(connection, head, &lines[half..], send)?);
+    /// Sends lines, and returns those that were refused.
+    pub fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8], send: &SendLines<'_>) -> PgResult<Refused> {
+        let mut refused = Refused::new(self.policy);
+        if !self.policy.is_lenient() {
+            return send(connection, lines).map(|()| refused);
         }
 
-        let line = String::from_utf8_lossy(lines).replace('\0', r"\000");
-        let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
-        self.keep(connection, &head.target.table, is_deletion, &refusal(&state, &message), values).map(|()| 1)
+        let ends = lines.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at + 1);
+        let starts = Vec::from_iter([0].into_iter().chain(ends));
+        let found = refusals::sift(starts.len() - 1, |rows| {
+            try_part(connection, |connection| send(connection, &lines[starts[rows.start]..starts[rows.end]]))
+        })?;
+
+        for (row, (state, message)) in found {
+            let line = String::from_utf8_lossy(&lines[starts[row]..starts[row + 1]]).replace('\0', r"\000");
+            let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
+            refused.add(self.keep(connection, &head.target.table, is_deletion, &refusal(&state, &message), values)?)?;
+        }
+        Ok(refused)
     }
 
-    /// Writes a dead letter, if the policy keeps them. `values` is `COPY` text.
+    /// Describes a refused row, and writes it to the table for such rows, if there is one. `values` is `COPY` text.
     pub fn keep(
         &self,
         connection: &mut Connection,
@@ -121,11 +125,16 @@ impl Refusals {
         is_deletion: bool,
         message: &str,
         values: &str,
-    ) -> PgResult<()> {
-        let Self::Keep(table) = self else { return Ok(()) };
-        let message = if is_deletion { format!("deletion: {message}") } else { message.to_owned() };
-        let code = Code::DatabaseRefused.to_string();
-        let values = [origin, code.as_str(), message.as_str(), values].map(literal).join(", ");
-        connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))
+    ) -> PgResult<Rejected> {
+        let code = Code::DatabaseRefused;
+        if let Some(table) = &self.table {
+            let message = if is_deletion { format!("deletion: {message}") } else { message.to_owned() };
+            let values = [origin, &code.to_string(), &message, values].map(literal).join(", ");
+            connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))?;
+        }
+
+        let change = if is_deletion { "the deletion of a row" } else { "a row" };
+        let message = format!("PostgreSQL has refused {change} of {origin}: {}", record::value(message));
+        Ok(Rejected { code, message, origin: origin.to_owned(), position: None, raw: values.to_owned() })
     }
 }

@@ -12,9 +12,10 @@ use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
+use tiderace_connect::connect::refusals::{Refusals, Refused};
 use tiderace_connect::connect::{
-    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
-    SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
+    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, Rejected, RowKind,
+    RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
 };
 use tiderace_connect::connection::Waiting;
 
@@ -28,7 +29,7 @@ use super::ledger::{self, BEGIN, Ledger, Load, LoadSet, commit_table};
 use super::link::Link;
 use super::ordered::{self, Stages};
 use super::receipts::Receipts;
-use super::refusals::Refusals;
+use super::refusals::Handling;
 use super::stamps::Stamps;
 use crate::catalog::full_name;
 use crate::connection::Connection;
@@ -46,11 +47,11 @@ pub struct Settings {
     evolves_schema: bool,
     pub delivery: Delivery,
     commit_table: Option<String>,
-    refusals: Refusals,
+    refusals: Handling,
     pub waiting: Waiting,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
-    refused: AtomicU64,
+    refused: Refusals,
 }
 
 impl Settings {
@@ -85,15 +86,10 @@ impl Settings {
         ledger::evict(connection, &table, &self.name, checkpoints, number)
     }
 
-    fn note_sent(&self, rows: u64, refused: u64) {
+    fn note_sent(&self, rows: u64, refused: &Refused) {
         // Rows from an earlier process were never counted.
         self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
-        if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
-            tracing::warn!(
-                sink = self.name,
-                "PostgreSQL rejected rows and the job continues; see the server log for the reasons"
-            );
-        }
+        self.refused.note(refused);
     }
 }
 
@@ -105,6 +101,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
     }
 
     let delivery = Delivery::read(options)?;
+    let refusals = Handling::read(options)?;
     let settings = Settings {
         name: spec.name.to_owned(),
         schema: spec.schema.clone(),
@@ -115,10 +112,10 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
             options.text("sink.commit-table").map(str::to_owned)
         },
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
-        refusals: Refusals::read(options)?,
         waiting: Waiting::default(),
         unsent: AtomicU64::new(0),
-        refused: AtomicU64::new(0),
+        refused: Refusals::new(refusals.policy),
+        refusals,
         server,
         table,
         delivery,
@@ -130,7 +127,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
 struct Run {
     target: Target,
     columns: Columns,
-    refusals: Refusals,
+    refusals: Handling,
     /// Whether the table needed [`ordered`] at the start.
     is_ordered: bool,
     /// See [`JobRun::is_new_target`].
@@ -275,7 +272,7 @@ impl JdbcSink {
 
         // Detect a missing privilege or unique index now, not when a checkpoint has rows that can't be sent.
         connection.execute("BEGIN")?;
-        Refusals::Fail.apply(&mut connection, &Block::new(target.clone()).take())?;
+        Handling::default().apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
 
         let refusals = settings.refusals.open(&mut connection)?;
@@ -349,6 +346,7 @@ impl PlannedSink for JdbcSink {
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
+        self.settings.refused.declare(capabilities);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -361,6 +359,7 @@ impl PlannedSink for JdbcSink {
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.settings.delivery.check(run)?;
+        self.settings.refused.begin(run);
         let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
         if matches!(started.role, Role::Unclaimed(_)) {
             offline::remember(run, &started.columns)?;
@@ -376,7 +375,7 @@ impl PlannedSink for JdbcSink {
 
     fn status(&self) -> ConnectorStatus {
         let Settings { unsent, refused, waiting, .. } = &*self.settings;
-        let counts = vec![("refused", refused.load(Ordering::Relaxed))];
+        let counts = vec![refused.count()];
         ConnectorStatus { behind: Some(unsent.load(Ordering::Relaxed)), counts, ..waiting.status() }
     }
 
@@ -413,6 +412,7 @@ impl PlannedSink for JdbcSink {
                 block: Block::new(target),
                 outlet,
                 flushed: Instant::now(),
+                rejected: Vec::new(),
             })
         })?;
         Ok(Box::new(writer))
@@ -460,6 +460,7 @@ impl TwoPhaseCommit for JdbcSink {
                         ledger: &member.ledger,
                         target: &member.target,
                         refusals: &member.refusals,
+                        letters: &member.settings.refused,
                         pieces,
                         stamp: member.stamps.as_ref().map(|stamps| stamps.of_checkpoint(version)),
                     });
@@ -469,7 +470,7 @@ impl TwoPhaseCommit for JdbcSink {
                 ledger::commit(connection, version, &sets)
             })?;
             for ((member, pieces), refused) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()).zip(refused) {
-                member.settings.note_sent(Outbox::records(pieces), refused);
+                member.settings.note_sent(Outbox::records(pieces), &refused);
             }
 
             Ok(())
@@ -508,6 +509,7 @@ impl OfflineOutbox for JdbcSink {
                 block: Block::new(target),
                 outlet: Outlet::Outbox(outbox.writer()),
                 flushed: Instant::now(),
+                rejected: Vec::new(),
             }))
         })))
     }
@@ -540,7 +542,8 @@ impl CommitRecovery for JdbcSink {
             link.persist(|connection| {
                 // That revision counts its runs separately.
                 let ledger = &self.claim(connection, target, earlier, None, false)?;
-                let loads = vec![Load { ledger, target, refusals, pieces, stamp: stamp.clone() }];
+                let loads =
+                    vec![Load { ledger, target, refusals, letters: &self.settings.refused, pieces, stamp: stamp.clone() }];
                 ledger::commit(
                     connection,
                     earlier.version,
@@ -548,7 +551,9 @@ impl CommitRecovery for JdbcSink {
                 )
             })
         })?;
-        self.settings.note_sent(0, refused.iter().sum());
+        for refused in &refused {
+            self.settings.note_sent(0, refused);
+        }
         Ok(())
     }
 }
@@ -590,12 +595,13 @@ impl Guards {
 
 struct Writer {
     settings: Arc<Settings>,
-    refusals: Refusals,
+    refusals: Handling,
     is_ordered: bool,
     conversions: Vec<Conversion>,
     block: Block,
     outlet: Outlet,
     flushed: Instant,
+    rejected: Vec<Rejected>,
 }
 
 impl Writer {
@@ -617,13 +623,14 @@ impl Writer {
                     let refused = if self.is_ordered {
                         let mut stages = Stages::default();
                         stages.add(connection, 0, &self.refusals, &bytes)?;
-                        stages.apply(connection)?.iter().map(|(_, refused)| refused).sum()
+                        stages.apply(connection)?.pop().map(|(_, refused)| refused).unwrap_or_default()
                     } else {
                         self.refusals.apply(connection, &bytes)?
                     };
                     guards.commit(connection).map(|()| refused)
                 })?;
-                self.settings.note_sent(rows, refused);
+                self.settings.note_sent(rows, &refused);
+                self.rejected.extend(refused.into_letters());
                 Ok(())
             }
             Outlet::None => {
@@ -651,8 +658,13 @@ impl SinkWriter for Writer {
 
         match &self.outlet {
             Outlet::Server(link, ..) if self.block.rows >= link.settings.delivery.flush_rows => self.flush(),
+            Outlet::Server(..) if self.refusals.policy.keeps_rows() => self.flush(),
             _ => Ok(()),
         }
+    }
+
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {

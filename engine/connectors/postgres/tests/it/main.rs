@@ -12,6 +12,9 @@ mod losses;
 mod oracle;
 #[path = "../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;
+#[path = "../../../../tests/it/worker_connectors/refusal_suite.rs"]
+mod refusal_suite;
+mod refused;
 mod scenarios;
 mod server;
 #[path = "../../../../tests/it/worker_connectors/sink_suite.rs"]

@@ -6,6 +6,7 @@
 mod assignment;
 mod columns;
 mod faulty;
+mod growth;
 mod known;
 mod lull;
 mod position;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::growth::Growth;
 use super::known::{KnownFiles, name_of};
 use super::lull::{Follower, Lull};
 use super::sharing::Verifier;
@@ -25,6 +26,7 @@ pub(super) struct Watch {
     /// How often the folder is scanned.
     interval: Duration,
     known: KnownFiles,
+    growth: Growth,
     /// The number of the next split that this core finds; it grows by the number of cores, so that ids are unique across cores.
     next_id: usize,
     init: CoreInit,
@@ -63,6 +65,7 @@ impl Watch {
         Self {
             interval,
             known,
+            growth: Growth::default(),
             next_id,
             init,
             listed_at: None,
@@ -109,7 +112,21 @@ impl Watch {
         if let Some(verifier) = &mut self.verifier {
             verifier.add(&file.path);
         }
-        self.known.see(file, is_renamed)
+
+        let is_read = self.known.see(file, is_renamed);
+        if is_read {
+            self.growth.follow(file);
+        }
+        is_read
+    }
+
+    fn warn_if_grown(&mut self, table: &str, file: &FileInfo) {
+        let Some(size) = self.growth.take_grown(file) else { return };
+        tracing::warn!(
+            hint = "write each file under a hidden name and rename it when it is complete; copy the missed rows to a new file",
+            "table '{table}' has read {} with {size} bytes, and won't read what was added since",
+            file.path.display()
+        );
     }
 
     /// This core's new splits, if a scan is due. `is_reading`: it has unfinished ones.
@@ -128,8 +145,11 @@ impl Watch {
             if let Some(present) = &mut present {
                 present.insert(name_of(path));
             }
-            self.known.has(path)
+            self.known.has(path) && !self.growth.follows(path)
         })?;
+        for file in Vec::from_iter(files.extract_if(.., |file| self.growth.follows(&file.path) && self.known.has(&file.path))) {
+            self.warn_if_grown(&shared.table, &file);
+        }
         shared.sort(&mut files);
 
         let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;

@@ -5,6 +5,9 @@ mod exactly_once;
 mod jobs;
 #[path = "../../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;
+#[path = "../../../../../tests/it/worker_connectors/refusal_suite.rs"]
+mod refusal_suite;
+mod refused;
 #[path = "../../../../../tests/it/worker_connectors/sink_suite.rs"]
 mod sink_suite;
 

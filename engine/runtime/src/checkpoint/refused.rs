@@ -1,0 +1,199 @@
+//! Brings the rows that a target has refused in a commit back into the job, as dead letters of a later epoch, exactly once.
+//!
+//! ```text
+//! the sink stores a file ─▶ its commit returns ─▶ a core emits the rows ─▶ checkpoint N notes that ─▶ N is complete
+//!                           ready                 taken                    in `TAKEN_FILE`            the file is removed
+//! ```
+//! A run that resumes from an earlier checkpoint than N emits the rows again, as that checkpoint doesn't have them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use tiderace_base::sync::lock;
+use tiderace_connect::table_files;
+
+use crate::connect::{Rejected, refused_files};
+use crate::error::Result;
+
+/// For each file, the checkpoint that has its rows.
+const TAKEN_FILE: &str = "refused-taken";
+/// No further file is read while so many rows wait for a core.
+const READY_ROWS_MAX: usize = 10_000;
+
+/// The refused rows of one sink table on this worker.
+#[derive(Debug)]
+pub(crate) struct RefusedRows {
+    folder: PathBuf,
+    /// Lets cores ask without the lock.
+    has_ready: AtomicBool,
+    /// The newest checkpoint whose refused rows are all ready or taken.
+    settled: AtomicU64,
+    /// The newest checkpoint that was published.
+    published: AtomicU64,
+    files: Mutex<Files>,
+}
+
+#[derive(Debug, Default)]
+struct Files {
+    ready: Vec<(String, Vec<Rejected>)>,
+    /// With the checkpoint that follows their epoch.
+    taken: BTreeMap<String, u64>,
+    /// As `TAKEN_FILE` has them.
+    noted: BTreeMap<String, u64>,
+    /// Ready or taken.
+    read: BTreeSet<String>,
+}
+
+impl RefusedRows {
+    pub(super) fn new(folder: PathBuf) -> Self {
+        Self { folder, has_ready: false.into(), settled: 0.into(), published: 0.into(), files: Mutex::default() }
+    }
+
+    /// Begins a run that resumes from checkpoint `version`. Later numbers will be used again, so their notes must go.
+    pub(super) fn resume(&self, version: u64) -> Result<()> {
+        let noted: BTreeMap<String, u64> = table_files::read_checked(&self.folder, TAKEN_FILE)?.unwrap_or_default();
+        for name in refused_files::list(&self.folder)? {
+            if noted.get(&name).is_some_and(|taken| *taken <= version) {
+                table_files::remove(&self.folder, &name)?;
+            }
+        }
+
+        if !noted.is_empty() {
+            table_files::write_checked(&self.folder, TAKEN_FILE, &BTreeMap::<String, u64>::new())?;
+        }
+        refused_files::adopt(&self.folder)
+    }
+
+    /// The commit of checkpoint `version` has returned, so no file will be replaced by a repeat.
+    pub(super) fn release(&self, version: u64) -> Result<()> {
+        // Only this thread adds to `read`. A name that leaves it afterwards is that of a removed file.
+        let (known, mut rows) = {
+            let files = lock(&self.files);
+            (files.read.clone(), files.ready.iter().map(|(_, rows)| rows.len()).sum::<usize>())
+        };
+        let mut unread = refused_files::list(&self.folder)?.into_iter().filter(|name| !known.contains(name)).peekable();
+
+        while let Some(name) = unread.next_if(|_| rows < READY_ROWS_MAX) {
+            let letters = refused_files::read(&self.folder, &name)?;
+            rows += letters.len();
+            let mut files = lock(&self.files);
+            files.read.insert(name.clone());
+            files.ready.push((name, letters));
+            self.has_ready.store(true, Ordering::Release);
+        }
+
+        if unread.peek().is_none() {
+            self.settled.store(version, Ordering::Release);
+        }
+        self.published.store(version, Ordering::Release);
+        Ok(())
+    }
+
+    pub(crate) fn is_published(&self, version: u64) -> bool {
+        self.published.load(Ordering::Acquire) >= version
+    }
+
+    /// Whether [`Self::take`] gets all that remains of the rows that were refused up to checkpoint `version`.
+    pub(crate) fn is_settled(&self, version: u64) -> bool {
+        self.settled.load(Ordering::Acquire) >= version
+    }
+
+    /// The rows that are ready, for an epoch of checkpoint `version`.
+    pub(crate) fn take(&self, version: u64) -> Vec<Rejected> {
+        if !self.has_ready.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+
+        let files = &mut *lock(&self.files);
+        self.has_ready.store(false, Ordering::Release);
+        let mut all = Vec::new();
+        for (name, rows) in files.ready.drain(..) {
+            files.taken.insert(name, version);
+            all.extend(rows);
+        }
+        all
+    }
+
+    /// Notes what was taken, before this worker reports its part of a checkpoint. Returns whether it has written a file.
+    pub(super) fn prepare(&self) -> Result<bool> {
+        let taken = {
+            let files = lock(&self.files);
+            if files.taken.iter().all(|(name, version)| files.noted.get(name) == Some(version)) {
+                return Ok(false);
+            }
+            files.taken.clone()
+        };
+
+        table_files::write_checked(&self.folder, TAKEN_FILE, &taken)?;
+        lock(&self.files).noted = taken;
+        Ok(true)
+    }
+
+    /// Removes the files whose rows are in checkpoint `version`.
+    pub(super) fn complete(&self, version: u64) -> Result<()> {
+        let done = Vec::from_iter(lock(&self.files).taken.extract_if(.., |_, taken| *taken <= version));
+        for (name, _) in done {
+            table_files::remove(&self.folder, &name)?;
+            lock(&self.files).read.remove(&name);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::error::Code;
+
+    fn letter(raw: &str) -> Rejected {
+        Rejected { code: Code::HttpRefused, message: "no".into(), origin: "there".into(), position: None, raw: raw.into() }
+    }
+
+    /// A run that has published the checkpoint that it resumes from.
+    fn run(folder: &tempfile::TempDir, version: u64) -> RefusedRows {
+        let rows = RefusedRows::new(folder.path().to_owned());
+        rows.resume(version).unwrap();
+        rows.release(version).unwrap();
+        rows
+    }
+
+    #[test]
+    fn rows_come_again_only_if_their_checkpoint_was_not_committed() {
+        let folder = tempfile::tempdir().unwrap();
+        refused_files::write(folder.path(), "unit", &[letter("first try")]).unwrap();
+        refused_files::write(folder.path(), "unit", &[letter("a\nb")]).unwrap();
+
+        let first = run(&folder, 4);
+        assert_eq!(first.take(5), [letter("a\nb")]);
+        first.release(4).unwrap();
+        assert_eq!(first.take(5), []);
+        assert!(first.prepare().unwrap());
+
+        // This run commits another checkpoint 5, without the rows.
+        drop(run(&folder, 4));
+        let third = run(&folder, 5);
+        assert_eq!(third.take(6), [letter("a\nb")]);
+        third.prepare().unwrap();
+
+        assert_eq!(run(&folder, 6).take(7), []);
+    }
+
+    #[test]
+    fn many_rows_are_read_in_parts() {
+        let folder = tempfile::tempdir().unwrap();
+        for unit in ["a", "b"] {
+            refused_files::write(folder.path(), unit, &vec![letter(unit); READY_ROWS_MAX]).unwrap();
+        }
+
+        let rows = run(&folder, 1);
+        assert!(rows.is_published(1) && !rows.is_settled(1));
+        assert_eq!(rows.take(2).len(), READY_ROWS_MAX);
+        rows.complete(2).unwrap();
+        rows.release(2).unwrap();
+        assert!(rows.is_settled(2));
+        assert_eq!(rows.take(3).len(), READY_ROWS_MAX);
+    }
+}
