@@ -97,7 +97,7 @@ impl Table {
         let columns = Column::of_table(client, &settings.database, &settings.table)?;
         let words = sql::split(&found.engine_full, ' ');
         let (engine, arguments) = sql::call(words.first().unwrap_or(&"View"));
-        let feeds_views = engine == "Null" && settings.key.is_empty();
+        let feeds_views = sql::unquoted(engine) == "Null" && settings.key.is_empty();
         if !engine.ends_with("MergeTree") && !feeds_views {
             let why = format!("has the engine {engine}, which cannot recognize a repeated insert");
             return Err(unfit(

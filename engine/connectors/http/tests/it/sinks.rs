@@ -241,7 +241,7 @@ fn refused_rows_are_skipped_one_by_one_and_a_wrong_login_skips_none() {
 
     for (format, accepted) in [("json", r#"[{"v":"a,]"}]|[{"v":"b\"\n"}]|[{"v":"c"}]"#), ("csv", "\"a,]\"\n|\"b\"\"\n\"\n|c\n")] {
         let server = Server::start(|request| if request.body.contains("bad") { reply(422, "v is bad") } else { reply(200, "") });
-        assert_fails(run(&sql(&server, &format!("format = '{format}'"))), "v is bad", "'on_error' = 'skip'");
+        assert_fails(run(&sql(&server, &format!("format = '{format}'"))), "v is bad", "'skip' on the sink's table");
         assert_eq!(server.requests().len(), 1);
 
         run(&sql(&server, &format!("format = '{format}', on_error = 'skip'"))).unwrap();

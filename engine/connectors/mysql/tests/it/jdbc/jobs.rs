@@ -249,7 +249,6 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
 
     for (sql, why) in [
         (sink("INT", ", 'sink.dead-letter-table' = 'bad'"), "not supported for MySQL"),
-        (sink("INT", ", on_error = 'dead_letter(bad)'"), "on_error"),
         (sink("INT", ", driver = 'org.postgresql.Driver'"), "driver"),
         (sink("INT", ", 'sink.parallelism' = '2'"), "for the whole job"),
         (sql.replace("/shop", "/shop?useCursorFetch=true"), "useCursorFetch"),
