@@ -176,14 +176,19 @@ impl Refusals {
         let Some(first) = refused.rows.first() else { return };
         if self.count.fetch_add(refused.count, Ordering::Relaxed) == 0 {
             let message = without_values(first.code, &first.message);
-            tracing::warn!(code = %first.code, "{message}; the job goes on without this row, and only counts later ones");
+            let fate = if self.policy.keeps_rows() {
+                "such rows go to the dead-letter table"
+            } else {
+                "the job goes on without such rows"
+            };
+            tracing::warn!(code = %first.code, "{message}; {fate}, and later ones are not logged");
         }
     }
 
-    /// For [`ConnectorStatus::counts`](crate::connect::ConnectorStatus::counts).
+    /// The dropped rows, for [`ConnectorStatus::counts`](crate::connect::ConnectorStatus::counts). The job counts dead letters.
     #[must_use]
     pub fn count(&self) -> (&'static str, u64) {
-        ("refused", self.count.load(Ordering::Relaxed))
+        ("refused", if self.policy.keeps_rows() { 0 } else { self.count.load(Ordering::Relaxed) })
     }
 }
 

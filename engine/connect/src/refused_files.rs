@@ -63,13 +63,11 @@ pub fn read(folder: &Path, name: &str) -> Result<Vec<Rejected>> {
     lines.map(|line| parse(&String::from_utf8_lossy(&line.map_err(unreadable)?)).ok_or_else(damaged)).collect()
 }
 
-/// Moves here the files that other revisions of the job have left for the same table.
-pub fn adopt(folder: &Path) -> Result<()> {
-    for other in table_files::folders_in_revisions(folder)?.into_iter().filter(|other| other != folder) {
-        for name in list(&other)? {
-            let moved = fs::create_dir_all(folder).and_then(|()| fs::rename(other.join(&name), folder.join(&name)));
-            moved.map_err(|error| failed("move", &other.join(&name), &error))?;
-        }
+/// Moves all files to another folder.
+pub fn move_all(from: &Path, to: &Path) -> Result<()> {
+    for name in list(from)? {
+        let moved = fs::create_dir_all(to).and_then(|()| fs::rename(from.join(&name), to.join(&name)));
+        moved.map_err(|error| failed("move", &from.join(&name), &error))?;
     }
     Ok(())
 }

@@ -55,20 +55,16 @@ fn checksum(text: &str) -> String {
     format!("{:08x}", crc32c::crc32c(text.as_bytes()))
 }
 
-/// The folders that the job's revisions may have for this table.
-pub(crate) fn folders_in_revisions(folder: &Path) -> Result<Vec<PathBuf>> {
-    let (Some(all), Some(table)) = (revisions(folder), folder.file_name()) else { return Ok(Vec::new()) };
-    let entries = fs::read_dir(all).map_err(|error| failed("list", all, &error))?.flatten();
-    let revisions = entries.filter(|entry| is_revision(&entry.file_name()) && !entry.path().is_symlink());
-    Ok(revisions.map(|entry| entry.path().join(table)).collect())
-}
-
 /// The file as the job's revisions have it for this table, the most recently written first.
 pub fn read_in_revisions(folder: &Path, name: &str) -> Result<Vec<String>> {
+    let (Some(all), Some(table)) = (revisions(folder), folder.file_name()) else { return Ok(Vec::new()) };
     let mut found = Vec::new();
-    for folder in folders_in_revisions(folder)? {
-        let written = folder.join(name).metadata().and_then(|file| file.modified()).ok();
-        found.extend(read(&folder, name)?.map(|text| (written, text)));
+    for entry in fs::read_dir(all).map_err(|error| failed("list", all, &error))?.flatten() {
+        let folder = entry.path().join(table);
+        if is_revision(&entry.file_name()) && !entry.path().is_symlink() {
+            let written = folder.join(name).metadata().and_then(|file| file.modified()).ok();
+            found.extend(read(&folder, name)?.map(|text| (written, text)));
+        }
     }
 
     found.sort();

@@ -21,7 +21,7 @@ use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::refused::RefusedRows;
 use super::remote::Remote;
-use super::revisions::{Revisions, table_of};
+use super::revisions::{Revisions, checkpoint_in, table_of};
 use crate::checkpoint::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
 use crate::cluster::standbys::Standbys;
 use crate::connect::outbox::Outbox;
@@ -261,6 +261,7 @@ impl Coordinator {
         if let Some(revisions) = self.revisions() {
             revisions.store(&state.revisions)?;
         }
+        self.adopt_refused_rows()?;
 
         let tables = self.sink_runs(run);
         let begun = offline::begin(&tables, self.may_go_offline)?;
@@ -301,6 +302,21 @@ impl Coordinator {
             SinkRun { name: name.clone(), sink: sink.clone(), run, checkpoints, number: self.directory.run }
         };
         self.publisher.tables.0.iter().zip(&self.updated).map(sink_run).collect()
+    }
+
+    /// After a crash and an edit or a rescale, dead letters may wait in another folder.
+    fn adopt_refused_rows(&self) -> Result<()> {
+        if self.refused.is_empty() {
+            return Ok(());
+        }
+
+        let mut volumes = self.revisions().map(Revisions::volumes).transpose()?.unwrap_or_default();
+        volumes.extend(self.directory.start().into_iter().flat_map(|start| start.superseded.clone()));
+        for volume in volumes {
+            let version = checkpoint_in(&volume).map_or(0, |checkpoint| checkpoint.version);
+            self.refused.iter().try_for_each(|(_, rows)| rows.adopt(&volume, version))?;
+        }
+        Ok(())
     }
 
     fn refused_rows(&self, sink: &SinkRef) -> Option<&Arc<RefusedRows>> {

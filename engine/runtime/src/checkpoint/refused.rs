@@ -7,7 +7,7 @@
 //! A run that resumes from an earlier checkpoint than N emits the rows again, as that checkpoint doesn't have them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,6 +19,8 @@ use crate::error::Result;
 
 /// For each file, the checkpoint that has its rows.
 const TAKEN_FILE: &str = "refused-taken";
+/// A note outlasts its file by so many checkpoints, as a standby or a bucket drops the file only with the next.
+const NOTED_CHECKPOINTS: u64 = 2;
 /// No further file is read while so many rows wait for a core.
 const READY_ROWS_MAX: usize = 10_000;
 
@@ -42,8 +44,6 @@ struct Files {
     taken: BTreeMap<String, u64>,
     /// As `TAKEN_FILE` has them.
     noted: BTreeMap<String, u64>,
-    /// Ready or taken.
-    read: BTreeSet<String>,
 }
 
 impl RefusedRows {
@@ -53,25 +53,30 @@ impl RefusedRows {
 
     /// Begins a run that resumes from checkpoint `version`. Later numbers will be used again, so their notes must go.
     pub(super) fn resume(&self, version: u64) -> Result<()> {
-        let noted: BTreeMap<String, u64> = table_files::read_checked(&self.folder, TAKEN_FILE)?.unwrap_or_default();
-        for name in refused_files::list(&self.folder)? {
-            if noted.get(&name).is_some_and(|taken| *taken <= version) {
-                table_files::remove(&self.folder, &name)?;
-            }
+        let noted = remove_committed(&self.folder, version)?;
+        let committed = noted.iter().filter(|(_, taken)| **taken <= version);
+        let taken = BTreeMap::from_iter(committed.map(|(name, _)| (name.clone(), version)));
+        if taken != noted {
+            table_files::write_checked(&self.folder, TAKEN_FILE, &taken)?;
         }
 
-        if !noted.is_empty() {
-            table_files::write_checked(&self.folder, TAKEN_FILE, &BTreeMap::<String, u64>::new())?;
-        }
-        refused_files::adopt(&self.folder)
+        *lock(&self.files) = Files { ready: Vec::new(), noted: taken.clone(), taken };
+        Ok(())
+    }
+
+    /// Takes over what the table has left in a volume that the job no longer runs from, whose last checkpoint is `version`.
+    pub(super) fn adopt(&self, volume: &Path, version: u64) -> Result<()> {
+        let other = volume.join(self.folder.file_name().unwrap_or_default());
+        remove_committed(&other, version)?;
+        refused_files::move_all(&other, &self.folder)
     }
 
     /// The commit of checkpoint `version` has returned, so no file will be replaced by a repeat.
     pub(super) fn release(&self, version: u64) -> Result<()> {
-        // Only this thread adds to `read`. A name that leaves it afterwards is that of a removed file.
         let (known, mut rows) = {
             let files = lock(&self.files);
-            (files.read.clone(), files.ready.iter().map(|(_, rows)| rows.len()).sum::<usize>())
+            let known = BTreeSet::from_iter(files.ready.iter().map(|(name, _)| name).chain(files.taken.keys()).cloned());
+            (known, files.ready.iter().map(|(_, rows)| rows.len()).sum::<usize>())
         };
         let mut unread = refused_files::list(&self.folder)?.into_iter().filter(|name| !known.contains(name)).peekable();
 
@@ -79,7 +84,6 @@ impl RefusedRows {
             let letters = refused_files::read(&self.folder, &name)?;
             rows += letters.len();
             let mut files = lock(&self.files);
-            files.read.insert(name.clone());
             files.ready.push((name, letters));
             self.has_ready.store(true, Ordering::Release);
         }
@@ -133,13 +137,24 @@ impl RefusedRows {
 
     /// Removes the files whose rows are in checkpoint `version`.
     pub(super) fn complete(&self, version: u64) -> Result<()> {
-        let done = Vec::from_iter(lock(&self.files).taken.extract_if(.., |_, taken| *taken <= version));
-        for (name, _) in done {
-            table_files::remove(&self.folder, &name)?;
-            lock(&self.files).read.remove(&name);
-        }
-        Ok(())
+        let done = {
+            let taken = &mut lock(&self.files).taken;
+            taken.retain(|_, taken| *taken + NOTED_CHECKPOINTS > version);
+            Vec::from_iter(taken.iter().filter(|(_, taken)| **taken == version).map(|(name, _)| name.clone()))
+        };
+        done.iter().try_for_each(|name| table_files::remove(&self.folder, name))
     }
+}
+
+/// Removes the files whose rows are in checkpoint `version` or an earlier one. Returns all notes.
+fn remove_committed(folder: &Path, version: u64) -> Result<BTreeMap<String, u64>> {
+    let noted: BTreeMap<String, u64> = table_files::read_checked(folder, TAKEN_FILE)?.unwrap_or_default();
+    for name in refused_files::list(folder)? {
+        if noted.get(&name).is_some_and(|taken| *taken <= version) {
+            table_files::remove(folder, &name)?;
+        }
+    }
+    Ok(noted)
 }
 
 #[cfg(test)]
@@ -179,6 +194,38 @@ mod tests {
         third.prepare().unwrap();
 
         assert_eq!(run(&folder, 6).take(7), []);
+    }
+
+    #[test]
+    fn a_copy_that_still_has_a_removed_file_does_not_repeat_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let rows = run(&folder, 0);
+        for (version, unit) in [(1, "a"), (2, "b")] {
+            refused_files::write(folder.path(), unit, &[letter(unit)]).unwrap();
+            rows.complete(version - 1).unwrap();
+            rows.release(version - 1).unwrap();
+            assert_eq!(rows.take(version), [letter(unit)]);
+            rows.prepare().unwrap();
+        }
+
+        refused_files::write(folder.path(), "a", &[letter("a")]).unwrap();
+        assert_eq!(run(&folder, 1).take(2), [letter("b")]);
+    }
+
+    #[test]
+    fn another_revision_gets_the_rows_that_no_checkpoint_has() {
+        let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [earlier, later] = [&old, &new].map(|volume| RefusedRows::new(volume.path().join("table")));
+        for (version, unit) in [(1, "a"), (2, "b")] {
+            refused_files::write(&earlier.folder, unit, &[letter(unit)]).unwrap();
+            earlier.release(version - 1).unwrap();
+            earlier.take(version);
+        }
+        earlier.prepare().unwrap();
+
+        later.adopt(old.path(), 1).unwrap();
+        later.release(0).unwrap();
+        assert_eq!(later.take(1), [letter("b")]);
     }
 
     #[test]

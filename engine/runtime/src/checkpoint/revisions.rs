@@ -101,6 +101,11 @@ impl Revisions {
         Ok(self.others()?.into_iter().filter_map(named).collect())
     }
 
+    pub(super) fn volumes(&self) -> Result<Vec<PathBuf>> {
+        let others = self.others().map_err(|error| unusable(&self.all, &error))?;
+        Ok(others.into_iter().map(|other| other.folder).collect())
+    }
+
     /// The jobs of the other revisions, also of damaged ones.
     pub(super) fn jobs(&self) -> Result<OtherJobs> {
         let mut jobs = OtherJobs::default();
@@ -248,7 +253,7 @@ pub(super) fn table_of(node: &str) -> &str {
     node.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map_or(node, |(table, _)| table)
 }
 
-fn checkpoint_in(folder: &Path) -> Option<Checkpoint> {
+pub(super) fn checkpoint_in(folder: &Path) -> Option<Checkpoint> {
     let store = DirectoryStore::open(folder).ok()?;
     checkpoint_of(folder, &newest(folder, &store).ok()??)
 }

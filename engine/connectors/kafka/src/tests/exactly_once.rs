@@ -299,10 +299,9 @@ fn a_record_in_the_outbox_that_has_become_too_large_follows_on_error() {
     drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
 
     let options = ["'properties.max.request.size' = '2000'", "'on_error' = 'dead_letter(letters)'"];
-    let pipeline = revision(&sql(&options), directory.path(), 1);
+    let _running = revision(&sql(&options), directory.path(), 1);
     until(|| broker.values("grown-letters", 1) == ["x".repeat(5000)]);
     assert_eq!(broker.values("grown-out", 1), ["small"]);
-    assert_eq!(status(&pipeline, "o").counts, [("refused", 1)]);
 }
 
 #[test]
