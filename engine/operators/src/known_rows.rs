@@ -1,8 +1,9 @@
 //! Finds deletes of rows that were never inserted. Placed before operators that can't detect them, such as a sum, which doesn't
-//! store its rows.
+//! store its rows. Behind a source that can deliver all its rows again, it also finds what has changed since.
 
 mod filter;
 mod migration;
+mod reload;
 
 use arrow::array::{AsArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take_arrays;
@@ -10,6 +11,7 @@ use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
 use tiderace_storage::{Entry, Shard, TableId};
 
 use self::filter::Filter;
+use self::reload::Reload;
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
@@ -40,6 +42,7 @@ pub struct KnownRows {
     entries: Vec<Entry>,
     horizon: Option<Horizon>,
     filter: Option<Filter>,
+    reload: Option<Reload>,
 }
 
 /// Limits the check to recent rows.
@@ -96,6 +99,7 @@ impl KnownRows {
             entries: Vec::new(),
             horizon: None,
             filter: None,
+            reload: None,
         })
     }
 
@@ -171,6 +175,15 @@ impl Operator for KnownRows {
         let keyed = self.filter.as_ref().zip(self.route.as_ref());
         let has_keys = keyed.is_none_or(|(filter, (_, keys))| cx.fetch(filter.keys, WEIGHT_BYTES, &keys.as_batch()));
         Ok(cx.fetch(self.rows, WEIGHT_BYTES, &self.keys.as_batch()) && has_keys)
+    }
+
+    fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let Some(mut reload) = self.reload.take() else {
+            return self.on_delta(port, rest.take(), cx, out).map(|()| Progress::Done);
+        };
+        let progress = reload.take(self, rest, cx, out);
+        self.reload = Some(reload);
+        progress
     }
 
     fn on_delta(&mut self, _port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {

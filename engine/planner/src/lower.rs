@@ -26,7 +26,7 @@ use crate::operators::upsert_normalize::UpsertNormalize;
 use crate::operators::window::{WindowAggregate, WindowAssign};
 use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role};
 use crate::state::TableIds;
-use crate::stream::op::{AsOfOp, DeletedKeysOp, GroupOp, LookupOp, StreamOp, values_source};
+use crate::stream::op::{AsOfOp, DeletedKeysOp, GroupOp, KnownInput, LookupOp, StreamOp, values_source};
 use crate::stream::plan::{Edge, StreamNode, StreamPlan};
 use crate::stream::properties::ChangeKind;
 
@@ -68,6 +68,7 @@ pub(crate) fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
 fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
     let schema = node.schema.clone();
     let window_start = node.window_start;
+    let is_append_only = node.changes == ChangeKind::Append;
     let table = move |core| TableIds::of(id, core).next();
     match node.op.clone() {
         StreamOp::Source(source) => Ok(Role::Source(source.spec)),
@@ -89,9 +90,13 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         StreamOp::UpsertNormalize { key, unknown_deletes, unchanged } => operator(move |_| {
             Ok(UpsertNormalize::new(id, &schema, &key)?.reporting_unknown_deletes(unknown_deletes).filling(unchanged.clone()))
         }),
-        StreamOp::KnownRows { rows, consistency, horizon, filters } => checked(move |_| {
+        StreamOp::KnownRows { rows, consistency, horizon, input } => checked(move |_| {
             let known = KnownRows::by(&schema, &rows.route, &rows.columns, consistency, id)?;
-            let known = if filters { known.filtering() } else { known };
+            let known = match input {
+                KnownInput::Changes => known,
+                KnownInput::Filtered => known.filtering(),
+                KnownInput::Reloaded => known.reloading(is_append_only),
+            };
             Ok(horizon.into_iter().fold(known, |known, (column, length_us)| known.within(column, length_us)))
         }),
         StreamOp::RestoreMetadata { rows, metadata } => {

@@ -43,6 +43,7 @@ pub struct Connector {
     takes_records: bool,
     marks_unchanged: bool,
     stamps_records: bool,
+    reloads: bool,
     composite: Option<PlanComposite>,
     describe: Option<Describe>,
     list: Option<List>,
@@ -63,6 +64,7 @@ impl Connector {
             takes_records: false,
             marks_unchanged: false,
             stamps_records: false,
+            reloads: false,
             composite: None,
             describe: None,
             list: None,
@@ -121,6 +123,20 @@ impl Connector {
     #[doc(hidden)]
     pub fn can_stamp_records(&self) -> bool {
         self.stamps_records
+    }
+
+    /// Its sources deliver all rows again when they have lost their position, if the planner asks for the metadata `RELOAD_STEP`.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn reloads(self) -> Self {
+        Self { reloads: true, ..self }
+    }
+
+    /// See [`Self::reloads`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn can_reload(&self) -> bool {
+        self.reloads
     }
 
     /// Its tables name a [`RecordFormat`] by `format`, `value.format` and `key.format`.

@@ -13,6 +13,8 @@ pub mod lookup;
 #[doc(hidden)]
 pub mod offline;
 #[doc(hidden)]
+pub mod reload;
+#[doc(hidden)]
 pub mod row_times;
 pub mod run;
 pub mod sink;

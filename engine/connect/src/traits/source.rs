@@ -78,6 +78,9 @@ pub struct SourceCapabilities<'a> {
     pub begins_with_snapshot: bool,
     /// Whether the last column of [`PlannedSource::schema`] is the metadata [`UNCHANGED`](crate::connect::UNCHANGED).
     pub marks_unchanged: bool,
+    /// Whether its last column is the metadata [`RELOAD_STEP`](crate::connect::reload::RELOAD_STEP). Core 0 must read it.
+    #[doc(hidden)]
+    pub reloads: bool,
     /// Whether a [snapshot](LookupSource::snapshot) keeps its rows while the table changes.
     pub has_immutable_snapshots: bool,
     /// Whether a stop may drop the rows that its readers have read ahead, as a run that resumes at the position before them reads

@@ -30,7 +30,7 @@ use crate::operators::temporal_filter::TemporalFilterPlan;
 use crate::operators::time_join::{AsOfPlan, Condition, IntervalPlan, JoinInput, Versions};
 use crate::operators::window::{WindowPlan, WindowSource};
 use crate::runtime::graph::{SinkSpec, SourceSpec};
-use crate::stream::op::{AsOfOp, DeltaJoinOp, GroupOp, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
+use crate::stream::op::{AsOfOp, DeltaJoinOp, GroupOp, KnownInput, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
 use crate::stream::phrase::digest;
 use crate::stream::plan::StreamNode;
 use crate::stream::properties::ChangeKind;
@@ -180,7 +180,7 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::Materialize(view) => it.view(view.name()),
 
         StreamOp::UpsertNormalize { key, unknown_deletes: _, unchanged } => it.upsert_normalize(key, unchanged.as_ref()),
-        StreamOp::KnownRows { rows, consistency: _, horizon, filters } => it.known_rows(rows, *horizon, *filters),
+        StreamOp::KnownRows { rows, consistency: _, horizon, input } => it.known_rows(rows, *horizon, *input),
         StreamOp::RestoreMetadata { rows, metadata } => it.restore_metadata(rows, first.terms(metadata).join(", ")),
         StreamOp::RowTimes { key } => it.row_times(key),
         StreamOp::UpsertMaterialize { key, inputs } => it.upsert_materialize(key, inputs, schema),
@@ -488,9 +488,15 @@ impl Descriptor {
         self.passes(Class::Rows);
     }
 
-    fn known_rows(&mut self, rows: &RowIdentity, horizon: Option<(usize, i64)>, filters: bool) {
-        if filters {
-            self.inputs[0] = self.inputs[0].filtered_by_last_column();
+    fn known_rows(&mut self, rows: &RowIdentity, horizon: Option<(usize, i64)>, input: KnownInput) {
+        let rows_in = &mut self.inputs[0];
+        match input {
+            KnownInput::Changes => {}
+            KnownInput::Filtered => *rows_in = rows_in.filtered_by_last_column(),
+            KnownInput::Reloaded => {
+                *rows_in = without_column(rows_in.clone(), rows_in.columns.len() - 1);
+                self.parameters.push(("finds", "the difference of a reload".to_owned()));
+            }
         }
         self.identity(rows);
         if let Some((column, length_us)) = horizon {

@@ -15,11 +15,15 @@ use super::sources::declares;
 use crate::operators::join::{Alone, JoinKind};
 use crate::runtime::restore::Origin;
 use crate::state::{ColumnMap, Fit, InputEdit};
-use crate::stream::op::StreamOp;
+use crate::stream::op::{KnownInput, StreamOp};
 
 const UNDO_CHECK: &str = "this operator keeps a changelog's rows to find deletes of unknown ones. It has only those that passed the old filters. \
                           If you changed 'consistency' or 'plan.version', set it back; \
                           otherwise run the new SQL as a second job with its own checkpoint directory";
+
+const RELOAD_TABLE: &str = "this operator keeps the rows of another job's view, and has only the columns that were read. \
+                            Resynchronize that table along with the edit, by the setting 'resync.TABLE', \
+                            or run the new SQL as a second job with its own checkpoint directory";
 
 const NAME_STATEMENTS: &str =
     "edit one of them at a time, or first give each statement a name, as in SELECT /*+ UID('totals') */ …";
@@ -301,6 +305,12 @@ impl Comparison<'_> {
                 replays: self.inputs_of(entry).any(|(_, input)| input.replays),
                 ..decision
             };
+        }
+
+        // Without the earlier rows, it would take them for new ones when its table is loaded again.
+        let finds_difference = matches!(self.new.node(entry.node).op, StreamOp::KnownRows { input: KnownInput::Reloaded, .. });
+        if finds_difference && self.history(&descriptor.inputs[0]) != History::Ahead {
+            return Decision::refuse(format!("{why}; it would lack the rows that were already read"), RELOAD_TABLE);
         }
 
         let mut filled = Vec::new();

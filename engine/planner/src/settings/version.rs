@@ -117,6 +117,8 @@ pub enum PlanRule {
     TiesByPosition,
     /// Write the last change of each key in a tick when a topic of Debezium, Canal or Maxwell is copied to a table with its key.
     RepeatsInCopies,
+    /// Keep the rows of another job's view, to load it again and emit the difference when its changes are gone.
+    ReloadedViews,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -172,6 +174,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("long-averages", 4, "keep all integer digits that are declared for the argument of an average"),
     ("ties-by-position", 4, "match rows of the same time in the order of their file or partition, whatever the measures read"),
     ("repeats-in-copies", 4, "write each key's last change when a topic that may repeat changes is copied"),
+    ("reloaded-views", 4, "keep the rows of another job's view, to go on when its changes are no longer available"),
 ];
 
 /// The setting that selects a version.

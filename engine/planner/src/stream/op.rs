@@ -64,8 +64,7 @@ pub(crate) enum StreamOp {
         consistency: Consistency,
         /// A time column, and for how long after it a row is checked; `None`: for ever.
         horizon: Option<(usize, i64)>,
-        /// The input has a further column, which says whether a row passes.
-        filters: bool,
+        input: KnownInput,
     },
     RestoreMetadata {
         rows: RowIdentity,
@@ -454,6 +453,16 @@ impl PartialEq for SinkOp {
     fn eq(&self, other: &Self) -> bool {
         self.connector == other.connector && self.spec.mode == other.spec.mode && self.spec.key == other.spec.key
     }
+}
+
+/// What a `KnownRows` gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KnownInput {
+    Changes,
+    /// With a further column, which says whether a row passes.
+    Filtered,
+    /// With a further column, which has the steps of a source's reload.
+    Reloaded,
 }
 
 /// How an operator compares rows.

@@ -1,9 +1,12 @@
-//! Follows the view over gRPC, and connects again where it has left off.
+//! Follows the view over gRPC, and connects again where it has left off. If its changes from there are gone, it loads
+//! all rows again, and the job finds the difference.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arrow::array::{AsArray, RecordBatch};
+use arrow::array::{AsArray, RecordBatch, UInt32Array};
+use arrow::compute::take_arrays;
 use arrow::datatypes::{DataType, FieldRef, Int64Type};
 use axum::http::{Request, Response};
 use futures::FutureExt;
@@ -11,6 +14,7 @@ use tiderace_base::error::{Class, Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_base::types::sql_name;
 use tiderace_clients::http;
+use tiderace_connect::connect::reload::ReloadStep;
 use tiderace_tls::Trust;
 use tiderace_views::Delivered;
 use tokio::sync::mpsc::Sender;
@@ -30,38 +34,175 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a view that was read before may be missing, as during an edit that is rolled back.
 const MISSING_TIME_MAX: Duration = Duration::from_secs(300);
+/// How many reloads in a row may lose their version before they have all its rows.
+const RELOADS_MAX: u32 = 10;
+/// How many rows one batch of a view that only appends may stand for.
+const COPIES_MAX: i64 = 1 << 24;
 
-#[derive(Default)]
+const RESYNC: &str = "read it again with `tiderace resync`, or start this job without its checkpoints and write to new targets";
+const LONGER_HISTORY: &str =
+    "the view's history ends before this job has loaded its rows; give the other job more serving memory or disk";
+
 pub(super) struct Delivery {
     pub batches: Vec<(RecordBatch, Vec<i64>)>,
-    /// After these.
-    pub position: Delivered,
+    /// After these. `None` within a reload, which no other run can continue.
+    pub position: Option<Delivered>,
 }
 
-pub(super) async fn follow(table: Arc<Table>, mut position: Delivered, output: Sender<Result<Delivery>>) {
-    let name = format!("view `{}` at {}", table.view, table.url.authority());
-    let mut missing_since = None;
-    loop {
-        // A job that has finished may be edited, and go on.
-        if let Err(error) = read(&table, &mut position, &output).await {
-            missing_since =
-                (error.code == Code::UnknownView && position.after.is_some()).then(|| missing_since.unwrap_or_else(Instant::now));
+pub(super) struct Client {
+    table: Arc<Table>,
+    /// After the last delivery.
+    position: Delivered,
+    /// How many reloads have begun since the last one that ended.
+    unfinished_reloads: u32,
+    output: Sender<Result<Delivery>>,
+}
 
-            let may_pass = error.class() == Class::Retryable || matches!(error.code, Code::ClientLimit | Code::SourceUnavailable);
-            if !may_pass && missing_since.is_none_or(|since| since.elapsed() > MISSING_TIME_MAX) {
-                let error = Diagnostic { message: format!("cannot read {name}: {}", error.message), ..error };
-                let hint =
-                    "read it again with `tiderace resync`, or start this job without its checkpoints and write to new targets";
-                return drop(output.send(Err(if error.code == Code::HistoryGone { error.hint(hint) } else { error })).await);
+impl Client {
+    pub fn new(table: Arc<Table>, position: Delivered, output: Sender<Result<Delivery>>) -> Self {
+        Self { table, position, unfinished_reloads: 0, output }
+    }
+
+    /// Delivers the view's changes, and at last an error.
+    pub async fn follow(mut self, begins_with_reload: bool) {
+        let name = format!("view `{}` at {}", self.table.view, self.table.url.authority());
+        let Err(error) = self.keep_reading(&name, begins_with_reload).await;
+        let mut error = Diagnostic { message: format!("cannot read {name}: {}", error.message), ..error };
+        if error.code == Code::HistoryGone {
+            error = error.hint(if self.table.reloads { LONGER_HISTORY } else { RESYNC });
+        }
+
+        // Nobody listens if the run has ended.
+        drop(self.output.send(Err(error)).await);
+    }
+
+    async fn keep_reading(&mut self, name: &str, begins_with_reload: bool) -> Result<Infallible> {
+        if begins_with_reload {
+            self.begin_reload().await?;
+        }
+
+        let mut missing_since = None;
+        loop {
+            match self.read().await {
+                // A job that has finished may be edited, and go on.
+                Ok(()) => {}
+                Err(error) if error.code == Code::HistoryGone && self.table.reloads && self.unfinished_reloads < RELOADS_MAX => {
+                    tracing::warn!("loading {name} again: {}", error.message);
+                    missing_since = None;
+                    self.begin_reload().await?;
+                }
+                Err(error) => {
+                    let was_read = self.position.after.is_some() || self.is_reloading();
+                    missing_since =
+                        (error.code == Code::UnknownView && was_read).then(|| missing_since.unwrap_or_else(Instant::now));
+
+                    let may_pass =
+                        error.class() == Class::Retryable || matches!(error.code, Code::ClientLimit | Code::SourceUnavailable);
+                    if !may_pass && missing_since.is_none_or(|since| since.elapsed() > MISSING_TIME_MAX) {
+                        return Err(error);
+                    }
+
+                    if lock(&self.table.waits_for).replace(format!("{name}: {}", error.message)).is_none() {
+                        tracing::warn!("waiting for {name}: {}", error.message);
+                    }
+                }
             }
 
-            if lock(&table.waits_for).replace(format!("{name}: {}", error.message)).is_none() {
-                tracing::warn!("waiting for {name}: {}", error.message);
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn is_reloading(&self) -> bool {
+        self.unfinished_reloads > 0
+    }
+
+    async fn begin_reload(&mut self) -> Result<()> {
+        self.unfinished_reloads += 1;
+        let marker = ReloadStep::Begin.marker(&self.table.schema)?;
+        self.deliver(vec![(marker, vec![1])], Delivered::default()).await
+    }
+
+    async fn deliver(&mut self, batches: Vec<(RecordBatch, Vec<i64>)>, reached: Delivered) -> Result<()> {
+        let position = (!self.is_reloading()).then(|| reached.clone());
+        self.position = reached;
+        self.output.send(Ok(Delivery { batches, position })).await.map_err(Diagnostic::internal)
+    }
+
+    async fn read(&mut self) -> Result<()> {
+        let table = self.table.clone();
+        let mut messages = connect(&table, self.position.clone()).await?;
+        let Some(first) = messages.message().await.map_err(|status| diagnostic(&status))? else { return Ok(()) };
+        let schema = ipc::read_schema(&first)?;
+        let (_, fields) = schema.fields().split_last().ok_or_else(|| malformed("expected weights"))?;
+        let columns: Vec<_> = table.columns.fields().iter().map(|declared| find(declared, fields)).collect::<Result<_>>()?;
+
+        if lock(&table.waits_for).take().is_some() {
+            tracing::info!("view `{}` is available again", table.view);
+        }
+
+        let mut batches = Vec::new();
+        let mut bytes = 0;
+        let mut reached = self.position.clone();
+        while let Some(data) = messages.message().await.map_err(|status| diagnostic(&status))? {
+            let token = String::from_utf8_lossy(&data.metadata).into_owned();
+            if data.header.is_empty() {
+                reached.after = Some(token);
+                reached.part = None;
+                if std::mem::take(&mut self.unfinished_reloads) > 0 {
+                    batches.push((ReloadStep::End.marker(&table.schema)?, vec![1]));
+                }
+            } else {
+                let received = ipc::read_batch(&data, &schema, 8 * MESSAGE_BYTES_MAX as i64)?;
+                let (rows, weights) = self.select(&received, &columns)?;
+                reached.part.get_or_insert((token, 0)).1 += received.num_rows();
+                bytes += data.body.len().max(size_of_val(&weights[..]));
+                batches.push((rows, weights));
+            }
+
+            if reached.part.is_none() || bytes >= DELIVERY_BYTES_MAX {
+                bytes = 0;
+                self.deliver(std::mem::take(&mut batches), reached.clone()).await?;
             }
         }
 
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        Ok(())
     }
+
+    /// The table's rows and their weights, from the `columns` of a batch whose last column has the weights.
+    fn select(&self, received: &RecordBatch, columns: &[usize]) -> Result<(RecordBatch, Vec<i64>)> {
+        let weights = received.columns().last().and_then(|weights| weights.as_primitive_opt::<Int64Type>());
+        let mut weights = weights.ok_or_else(|| malformed("expected weights"))?.values().to_vec();
+
+        let mut selected = Vec::from_iter(columns.iter().map(|at| received.column(*at).clone()));
+        let step = if self.is_reloading() { ReloadStep::Row } else { ReloadStep::Change };
+        selected.extend(self.table.reloads.then(|| step.column(weights.len())));
+        let mut rows = ipc::conform(&self.table.schema, &selected, weights.len())?;
+
+        if self.table.is_append_only && weights.iter().any(|weight| *weight != 1) {
+            rows = single_copies(&rows, &weights)?;
+            weights = vec![1; rows.num_rows()];
+        }
+        Ok((rows, weights))
+    }
+}
+
+/// Repeats each row by its weight, as a source that only appends has no other weights than 1.
+fn single_copies(rows: &RecordBatch, weights: &[i64]) -> Result<RecordBatch> {
+    if weights.iter().any(|weight| *weight < 0) {
+        return Err(Diagnostic::new(Code::InvalidOption, "it has deleted or updated a row, but 'changelog-mode' is 'append'")
+            .hint("remove that option, and start this job without its checkpoints"));
+    }
+
+    let count = weights.iter().copied().fold(0, i64::saturating_add);
+    if count > COPIES_MAX {
+        let message =
+            format!("it has more than {COPIES_MAX} copies of a few rows, which 'changelog-mode' = 'append' cannot read");
+        return Err(Diagnostic::new(Code::InvalidOption, message).hint("add a column to the view that tells its rows apart"));
+    }
+
+    let copies = weights.iter().zip(0..).flat_map(|(weight, row)| std::iter::repeat_n(row, *weight as usize));
+    let columns = take_arrays(rows.columns(), &UInt32Array::from_iter_values(copies), None).map_err(Diagnostic::internal)?;
+    ipc::conform(&rows.schema(), &columns, count as usize)
 }
 
 async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<Data>> {
@@ -97,46 +238,6 @@ async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<D
     let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let response = grpc.server_streaming(ticket, path, ProstCodec::<Single, Data>::default()).boxed().await;
     Ok(response.map_err(|status| diagnostic(&status))?.into_inner())
-}
-
-async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Result<Delivery>>) -> Result<()> {
-    let mut messages = connect(table, position.clone()).await?;
-    let Some(first) = messages.message().await.map_err(|status| diagnostic(&status))? else { return Ok(()) };
-    let schema = ipc::read_schema(&first)?;
-    let (_, fields) = schema.fields().split_last().ok_or_else(|| malformed("expected weights"))?;
-    let columns: Vec<_> = table.schema.fields().iter().map(|declared| find(declared, fields)).collect::<Result<_>>()?;
-
-    if lock(&table.waits_for).take().is_some() {
-        tracing::info!("view `{}` is available again", table.view);
-    }
-
-    let mut batches = Vec::new();
-    let mut bytes = 0;
-    let mut reached = position.clone();
-    while let Some(data) = messages.message().await.map_err(|status| diagnostic(&status))? {
-        let token = String::from_utf8_lossy(&data.metadata).into_owned();
-        if data.header.is_empty() {
-            reached.after = Some(token);
-            reached.part = None;
-        } else {
-            let rows = ipc::read_batch(&data, &schema, 8 * MESSAGE_BYTES_MAX as i64)?;
-            let weights =
-                rows.column(fields.len()).as_primitive_opt::<Int64Type>().ok_or_else(|| malformed("expected weights"))?;
-            let selected = Vec::from_iter(columns.iter().map(|at| rows.column(*at).clone()));
-            batches.push((ipc::conform(&table.schema, &selected, rows.num_rows())?, weights.values().to_vec()));
-            reached.part.get_or_insert((token, 0)).1 += rows.num_rows();
-            bytes += data.body.len();
-        }
-
-        if reached.part.is_none() || bytes >= DELIVERY_BYTES_MAX {
-            *position = reached.clone();
-            bytes = 0;
-            let delivery = Delivery { batches: std::mem::take(&mut batches), position: reached.clone() };
-            output.send(Ok(delivery)).await.map_err(Diagnostic::internal)?;
-        }
-    }
-
-    Ok(())
 }
 
 /// The view's column for a declared one.

@@ -5,11 +5,12 @@ mod reader;
 
 use std::sync::{Arc, Mutex};
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use reqwest::Url;
 use serde::Deserialize;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::reload::RELOAD_STEP;
 use tiderace_connect::connect::{
     CheckpointListener, Connector, ConnectorSpec, ConnectorStatus, Connectors, CoreInit, EditRules, NoRows, OptionSpec,
     OptionType, PlannedSource, Position, Resumable, SourceCapabilities, SourceReader, SourceRef, TableSpec,
@@ -17,6 +18,8 @@ use tiderace_connect::connect::{
 use tiderace_views::Delivered;
 
 use self::reader::Reader;
+
+const CHANGELOG_MODES: &[&str] = &["all", "append"];
 
 const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new("url", OptionType::Text)
@@ -26,6 +29,9 @@ const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new("password", OptionType::Text).doc("The role's password."),
     OptionSpec::new("ssl.ca", OptionType::Text)
         .doc("The CA of the server's certificate, as a path or PEM text. By default the system's."),
+    OptionSpec::new("changelog-mode", OptionType::Choice(CHANGELOG_MODES)).default("all").doc(
+        "`append` declares that the view only gains rows, for sinks and queries that need that. A delete then stops the job.",
+    ),
 ];
 
 const SPEC: ConnectorSpec = ConnectorSpec {
@@ -41,14 +47,15 @@ const SPEC: ConnectorSpec = ConnectorSpec {
 
 /// The key of [`Delivered`] in the position of core 0.
 const POSITION: u64 = 0;
+/// The key that is set while the view is loaded again. The job has the rows of [`POSITION`] until that ends.
+const RELOADING: u64 = 1;
 
 /// Adds the connector `tiderace`.
 #[must_use]
 pub fn register(connectors: Connectors) -> Connectors {
     // A token names the rows themselves, so the view may move.
-    connectors.with_connector(
-        Connector::new(&SPEC).of_running(&["url", "username", "password", "ssl.*"]).with_edit_rules(EditRules::new(&[])),
-    )
+    let connector = Connector::new(&SPEC).of_running(&["url", "username", "password", "ssl.*"]);
+    connectors.with_connector(connector.with_edit_rules(EditRules::new(&[])).reloads())
 }
 
 struct Table {
@@ -58,7 +65,12 @@ struct Table {
     username: String,
     password: String,
     ca: Option<String>,
+    /// The columns that are read from the view.
+    columns: SchemaRef,
+    /// These, and the steps of a reload if the job keeps the rows.
     schema: SchemaRef,
+    reloads: bool,
+    is_append_only: bool,
     waits_for: Mutex<Option<String>>,
 }
 
@@ -72,13 +84,18 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let url = url.filter(|url| url.as_str() == url.origin().ascii_serialization() + "/");
     let url = url.ok_or_else(|| options.invalid("url", "must be grpc+tls://HOST:PORT or grpc://HOST:PORT"))?;
 
+    let reloads = table.metadata.iter().any(|(_, key)| key == RELOAD_STEP);
+    let fields = table.schema.fields();
     Ok(Arc::new(Source(Arc::new(Table {
         view: options.required("view")?.to_owned(),
         username: options.text("username").unwrap_or("tiderace").to_owned(),
         password: options.required("password")?.to_owned(),
         ca: (url.scheme() == "https").then(|| options.text("ssl.ca")).flatten().map(str::to_owned),
         url,
+        columns: Arc::new(Schema::new(&fields[..fields.len() - usize::from(reloads)])),
         schema: table.schema.clone(),
+        reloads,
+        is_append_only: options.choice("changelog-mode", CHANGELOG_MODES)? == Some("append"),
         waits_for: Mutex::default(),
     }))))
 }
@@ -102,6 +119,8 @@ impl PlannedSource for Source {
     }
 
     fn declare<'a>(&'a self, capabilities: &mut SourceCapabilities<'a>) {
+        capabilities.is_append_only = self.0.is_append_only;
+        capabilities.reloads = self.0.reloads;
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = true;
@@ -114,7 +133,11 @@ impl PlannedSource for Source {
     }
 
     fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
-        Ok(if init.core.0 == 0 { Box::new(Reader::start(self.0.clone(), delivered(position)?)?) } else { Box::new(NoRows) })
+        if init.core.0 != 0 {
+            return Ok(Box::new(NoRows));
+        }
+        let is_reloading = self.0.reloads && position.contains_key(&RELOADING);
+        Ok(Box::new(Reader::start(self.0.clone(), delivered(position)?, is_reloading)?))
     }
 
     fn status(&self) -> ConnectorStatus {

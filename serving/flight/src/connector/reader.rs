@@ -12,11 +12,11 @@ use tiderace_views::Delivered;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::client::{self, Delivery};
-use super::{POSITION, Table};
+use super::client::{Client, Delivery};
+use super::{POSITION, RELOADING, Table};
 
 const ROWS: SplitId = SplitId(0);
-/// Holds the watermark within a checkpoint of the other job, whose rows come by key and not by time.
+/// Holds the watermark within a reload or a checkpoint of the other job, whose rows come by key and not by time.
 const UNFINISHED: SplitId = SplitId(1);
 const POLL_WAIT: Duration = Duration::from_millis(50);
 
@@ -25,17 +25,26 @@ pub(super) struct Reader {
     runtime: Option<Runtime>,
     deliveries: Receiver<Result<Delivery>>,
     position: Delivered,
+    is_reloading: bool,
     is_reported: bool,
     has_opened: bool,
     is_holding: bool,
 }
 
 impl Reader {
-    pub fn start(table: Arc<Table>, position: Delivered) -> Result<Self> {
+    pub fn start(table: Arc<Table>, position: Delivered, is_reloading: bool) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?;
         let (sender, deliveries) = channel(1);
-        runtime.spawn(client::follow(table, position.clone(), sender));
-        Ok(Self { runtime: Some(runtime), deliveries, position, is_reported: false, has_opened: false, is_holding: false })
+        runtime.spawn(Client::new(table, position.clone(), sender).follow(is_reloading));
+        Ok(Self {
+            runtime: Some(runtime),
+            deliveries,
+            position,
+            is_reloading,
+            is_reported: false,
+            has_opened: false,
+            is_holding: false,
+        })
     }
 }
 
@@ -48,12 +57,15 @@ impl SourceReader for Reader {
         if let Some(delivery) = self.runtime.as_ref().and_then(|runtime| runtime.block_on(next)) {
             let delivery = delivery.ok_or_else(|| Diagnostic::internal("the client of a view has ended"))??;
             batches = delivery.batches;
-            self.position = delivery.position;
+            self.is_reloading = delivery.position.is_none();
+            if let Some(position) = delivery.position {
+                self.position = position;
+            }
             self.is_reported = false;
             answer = SourcePoll::More;
         }
 
-        let was_holding = std::mem::replace(&mut self.is_holding, self.position.part.is_some());
+        let was_holding = std::mem::replace(&mut self.is_holding, self.is_reloading || self.position.part.is_some());
         out.extend((self.is_holding && !was_holding).then_some(SourceEvent::SplitOpened(UNFINISHED)));
 
         for (rows, weights) in batches {
@@ -70,7 +82,10 @@ impl SourceReader for Reader {
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
-        changed.extend((!std::mem::replace(&mut self.is_reported, true)).then(|| (POSITION, json!(self.position))));
+        if !std::mem::replace(&mut self.is_reported, true) {
+            changed.push((POSITION, json!(self.position)));
+            changed.push((RELOADING, json!(self.is_reloading.then_some(true))));
+        }
     }
 
     fn split_key(&self, split: SplitId) -> Option<u64> {

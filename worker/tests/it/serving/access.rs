@@ -118,12 +118,12 @@ fn what_cannot_be_served_is_refused_before_the_job_starts() {
 }
 
 /// Pods with `spec.serving`, and the files that the operator keeps for them.
-struct Deployed {
-    pods: Pods,
+pub(super) struct Deployed {
+    pub pods: Pods,
     /// Trusts only the newest certificate.
     tls: Arc<ClientConfig>,
     /// The pod that the Service would select.
-    selected: usize,
+    pub selected: usize,
 }
 
 impl Deployed {
@@ -131,7 +131,7 @@ impl Deployed {
         Self::start_with_copies(pods, 1, sql)
     }
 
-    fn start_with_copies(mut pods: Pods, copies: usize, sql: &str) -> Self {
+    pub fn start_with_copies(mut pods: Pods, copies: usize, sql: &str) -> Self {
         pods.spec = json!({"storage": {"size": "1Gi", "copies": copies}, "serving": {"memory": "3Mi"}});
         std::fs::create_dir(pods.root().join("serving")).unwrap();
         write(&pods, "roles.json", &roles().to_string());
@@ -140,7 +140,7 @@ impl Deployed {
         this
     }
 
-    fn deploy(&mut self, sql: &str, previous_workers: u32) {
+    pub fn deploy(&mut self, sql: &str, previous_workers: u32) {
         self.pods.epoch += 1;
         let mut order = StartOrder::new(format!("change-{}", self.pods.epoch), StatePolicy::Keep);
         order.has_volume = true;
@@ -151,7 +151,7 @@ impl Deployed {
         self.pods.await_state("Running");
     }
 
-    fn connect(&self, login: (&str, &str)) -> Result<Client, String> {
+    pub fn connect(&self, login: (&str, &str)) -> Result<Client, String> {
         Client::connect(&self.pods.address(self.selected, SQL_PORT), login, "orders", Some(self.tls.clone()))
     }
 
@@ -171,7 +171,7 @@ impl Deployed {
 
     /// A POST if there is a body.
     #[track_caller]
-    fn https(&self, (role, password): (&str, &str), path: &str, body: &str) -> (u16, String) {
+    pub fn https(&self, (role, password): (&str, &str), path: &str, body: &str) -> (u16, String) {
         let client =
             reqwest::Client::builder().no_proxy().timeout(PATIENCE).use_preconfigured_tls(ClientConfig::clone(&self.tls));
         let client = client.resolve("localhost", self.pods.address(self.selected, HTTPS_PORT).parse().unwrap()).build().unwrap();
@@ -197,9 +197,9 @@ fn issue_certificate(pods: &Pods) -> Arc<ClientConfig> {
     Arc::new(builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth())
 }
 
-const READER: (&str, &str) = ("reader", "hunter-r");
-const WRITER: (&str, &str) = ("writer", "hunter-w");
-const INSERT: &str = "/v1/tables/orders";
+pub(super) const READER: (&str, &str) = ("reader", "hunter-r");
+pub(super) const WRITER: (&str, &str) = ("writer", "hunter-w");
+pub(super) const INSERT: &str = "/v1/tables/orders";
 const STATUS: &str = "/console/api/status";
 
 fn roles() -> Value {

@@ -1,6 +1,8 @@
 //! Jobs that clients query, send rows to and watch while they run.
 
 mod access;
+#[cfg(feature = "flight")]
+mod chains;
 mod clients;
 mod console;
 mod dialect;

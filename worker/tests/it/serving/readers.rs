@@ -16,19 +16,19 @@ const SHOP: &str = "SET 'checkpoint.interval' = '300ms';
     CREATE MATERIALIZED VIEW totals AS SELECT customer, sum(amount) AS total FROM orders GROUP BY customer;";
 
 /// Below the range from which the kernel picks, so that it stays free between two processes.
-fn fixed_port(first: u16) -> u16 {
+pub(super) fn fixed_port(first: u16) -> u16 {
     (first..).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap()
 }
 
 /// Its `console` is its health port.
 fn start_reader(folder: &Path, job: &str) -> Served {
-    start_reader_on_disk(folder, job, folder)
+    start_reader_with(folder, job, folder, &[])
 }
 
-fn start_reader_on_disk(folder: &Path, job: &str, disk: &Path) -> Served {
+pub(super) fn start_reader_with(folder: &Path, job: &str, disk: &Path, flags: &[&str]) -> Served {
     let log = folder.join("reader");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
-    command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", disk);
+    command.args(["read", job, "--memory=16Mi", "--log=json"]).args(flags).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", disk);
 
     let child = command.stdin(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
     let mut reader = Served { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
@@ -180,7 +180,7 @@ fn a_reader_without_room_is_not_ready_until_it_has_loaded_the_views_again() {
     let folder = tempfile::tempdir().unwrap();
     let job = Served::start(folder.path(), &format!("{SHOP}{WIDE}"), &["--checkpoint-dir=c"]);
     let disk = folder.path().join("missing");
-    let reader = start_reader_on_disk(folder.path(), &job.http, &disk);
+    let reader = start_reader_with(folder.path(), &job.http, &disk, &[]);
     assert_eq!(health(&reader, "/readyz").0, 200);
 
     post_orders(&job, 0..14);

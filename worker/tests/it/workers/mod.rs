@@ -82,7 +82,7 @@ pub(crate) fn signal(process: u32, signal: Signal) {
 }
 
 /// The sorted lines of the published files of a folder.
-fn lines(folder: &Path) -> Vec<String> {
+pub(crate) fn lines(folder: &Path) -> Vec<String> {
     let files = std::fs::read_dir(folder).into_iter().flatten().map(Result::unwrap);
     let published = files.filter(|file| !file.file_name().to_string_lossy().starts_with(['.', '_']));
     let text: String = published.map(|file| std::fs::read_to_string(file.path()).unwrap()).collect();

@@ -14,6 +14,7 @@ pub(crate) mod positions;
 pub(crate) mod posted_rows;
 pub(crate) mod prefilter;
 pub(crate) mod readers;
+mod reload;
 pub(crate) mod row_keys;
 pub(crate) mod sink;
 pub(crate) mod source;

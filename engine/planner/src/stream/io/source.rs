@@ -11,11 +11,12 @@ use tiderace_base::record_stamp::RECORD_STAMP;
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::{composite, computed, copies, positions, upserts};
+use super::{composite, computed, copies, positions, reload, upserts};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::physical;
 use crate::connect::filesystem::FILE_RECORD;
+use crate::connect::reload::RELOAD_STEP;
 use crate::connect::table_options::CHANGELOG_FILTER;
 use crate::connect::{Connector, ConnectorSpec, ScanHints, SourceRef, TableSpec, UNCHANGED, UPSERT_KEY, memory};
 use crate::diagnostics::diagnose;
@@ -123,7 +124,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         source = restricted;
     }
 
-    let stream = scan.add_source(builder, source)?;
+    let reloads = source.capabilities().reloads;
+    let mut stream = scan.add_source(builder, source)?;
+    if reloads {
+        stream = reload::add(builder, planned, &scan.wanted, stream)?;
+    }
     scan.add_changelog_nodes(builder, stream, checks)
 }
 
@@ -275,15 +280,21 @@ impl<'t> Scan<'t> {
 
         let physical = declared.iter().map(|at| for_connector(planned, *at, upsert_key.unwrap_or_default()));
         let mut table = TableSpec { physical: Arc::new(Schema::new(physical.collect::<Vec<_>>())), ..table };
-        let hidden = [self.has_stamps.then_some(("__stamp", RECORD_STAMP)), self.has_marks.then_some(("__unchanged", UNCHANGED))];
-        for (name, key) in hidden.into_iter().flatten() {
-            let field = Arc::new(Field::new(name, DataType::BinaryView, true));
+        let connector = table.options.connectors().connector(self.connector.name);
+        let reloads = connector.is_some_and(Connector::can_reload) && reload::keeps_rows(builder, planned, &self.wanted);
+        let hidden = [
+            self.has_stamps.then_some(("__stamp", RECORD_STAMP, DataType::BinaryView)),
+            self.has_marks.then_some(("__unchanged", UNCHANGED, DataType::BinaryView)),
+            reloads.then_some(("__reload_step", RELOAD_STEP, DataType::Int8)),
+        ];
+        for (name, key, data_type) in hidden.into_iter().flatten() {
+            let field = Arc::new(Field::new(name, data_type, true));
             table.metadata.push((table.schema.fields().len(), key.to_owned()));
             table.schema = Arc::new(Schema::new([&table.schema.fields()[..], std::slice::from_ref(&field)].concat()));
             self.places.push((field, key));
         }
 
-        let source = match table.options.connectors().connector(self.connector.name).and_then(Connector::composite_planner) {
+        let source = match connector.and_then(Connector::composite_planner) {
             Some(compose) => {
                 let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
                 compose(&table, &composite::declaration(planned, &table.schema, watermark).map_err(|e| diagnose(&e, span))?)

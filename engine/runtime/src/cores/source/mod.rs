@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::compute::{filter_record_batch, max};
-use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
+use arrow::datatypes::{DataType, SchemaRef, TimeUnit, TimestampMicrosecondType};
 use serde_json::Value;
 
 use self::backlog::Backlog;
@@ -26,6 +26,7 @@ use self::saved::Saved;
 pub(crate) use self::saved::{check_positions, greatest_event_time, redistribute};
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::checkpoint::{NodeState, SharedPosition};
+use crate::connect::reload::ReloadStep;
 use crate::connect::{
     CoreInit, EventTime, FUTURE_SPLITS, LinkedSource, Ring, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef,
 };
@@ -139,7 +140,9 @@ pub struct SourceStage {
     greatest_us: Option<i64>,
     /// See [`SourceCapabilities::marks_unchanged`](crate::connect::SourceCapabilities::marks_unchanged).
     marks_unchanged: bool,
-    /// Whether such a source has skipped a row, in this run or an earlier one.
+    /// The columns that it emits, if the source [reloads](crate::connect::SourceCapabilities::reloads).
+    reload_schema: Option<SchemaRef>,
+    /// Whether a source that marks unchanged values has skipped a row, in this run or an earlier one.
     has_skipped: bool,
     rows_in: u64,
     bytes_in: u64,
@@ -248,6 +251,7 @@ impl SourceStage {
             keeps_watermarks,
             greatest_us: saved.greatest_us,
             marks_unchanged: capabilities.marks_unchanged,
+            reload_schema: capabilities.reloads.then(|| node.schema.clone()),
             has_skipped: saved.has_skipped,
             rows_in: 0,
             bytes_in: 0,
@@ -585,6 +589,14 @@ impl SourceStage {
             SourceEvent::Rows(SourceBatch { split, rows: batch, weights, rejected }) => {
                 if weights.len() != batch.num_rows() {
                     return Err(Diagnostic::new(Code::Internal, "the reader returned different numbers of rows and weights"));
+                }
+
+                // A marker has no values to compute columns or a watermark from.
+                if let Some(schema) = &self.reload_schema
+                    && let Some((step @ (ReloadStep::Begin | ReloadStep::End), _)) = ReloadStep::leading(&batch)
+                {
+                    out.emit(PORT_MAIN, DeltaBatch::append(step.marker(schema)?));
+                    return Ok(());
                 }
 
                 self.rows_in += batch.num_rows() as u64 + rejected.len() as u64;
