@@ -26,7 +26,7 @@ use crate::operators::upsert_normalize::UpsertNormalize;
 use crate::operators::window::{WindowAggregate, WindowAssign};
 use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role};
 use crate::state::TableIds;
-use crate::stream::op::{AsOfOp, DeletedKeysOp, GroupOp, KnownInput, LookupOp, StreamOp, values_source};
+use crate::stream::op::{AsOfOp, DeletedKeysOp, GroupOp, KnownRowsInput, LookupOp, StreamOp, values_source};
 use crate::stream::plan::{Edge, StreamNode, StreamPlan};
 use crate::stream::properties::ChangeKind;
 
@@ -93,9 +93,9 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         StreamOp::KnownRows { rows, consistency, horizon, input } => checked(move |_| {
             let known = KnownRows::by(&schema, &rows.route, &rows.columns, consistency, id)?;
             let known = match input {
-                KnownInput::Changes => known,
-                KnownInput::Filtered => known.filtering(),
-                KnownInput::Reloaded => known.reloading(is_append_only),
+                KnownRowsInput::Changes => known,
+                KnownRowsInput::Filtered => known.filtering(),
+                KnownRowsInput::Reloaded => known.reloading(is_append_only),
             };
             Ok(horizon.into_iter().fold(known, |known, (column, length_us)| known.within(column, length_us)))
         }),

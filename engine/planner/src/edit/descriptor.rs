@@ -30,7 +30,7 @@ use crate::operators::temporal_filter::TemporalFilterPlan;
 use crate::operators::time_join::{AsOfPlan, Condition, IntervalPlan, JoinInput, Versions};
 use crate::operators::window::{WindowPlan, WindowSource};
 use crate::runtime::graph::{SinkSpec, SourceSpec};
-use crate::stream::op::{AsOfOp, DeltaJoinOp, GroupOp, KnownInput, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
+use crate::stream::op::{AsOfOp, DeltaJoinOp, GroupOp, KnownRowsInput, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
 use crate::stream::phrase::digest;
 use crate::stream::plan::StreamNode;
 use crate::stream::properties::ChangeKind;
@@ -488,12 +488,12 @@ impl Descriptor {
         self.passes(Class::Rows);
     }
 
-    fn known_rows(&mut self, rows: &RowIdentity, horizon: Option<(usize, i64)>, input: KnownInput) {
+    fn known_rows(&mut self, rows: &RowIdentity, horizon: Option<(usize, i64)>, input: KnownRowsInput) {
         let rows_in = &mut self.inputs[0];
         match input {
-            KnownInput::Changes => {}
-            KnownInput::Filtered => *rows_in = rows_in.filtered_by_last_column(),
-            KnownInput::Reloaded => {
+            KnownRowsInput::Changes => {}
+            KnownRowsInput::Filtered => *rows_in = rows_in.filtered_by_last_column(),
+            KnownRowsInput::Reloaded => {
                 *rows_in = without_column(rows_in.clone(), rows_in.columns.len() - 1);
                 self.parameters.push(("finds", "the difference of a reload".to_owned()));
             }

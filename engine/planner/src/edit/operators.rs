@@ -15,7 +15,7 @@ use super::sources::declares;
 use crate::operators::join::{Alone, JoinKind};
 use crate::runtime::restore::Origin;
 use crate::state::{ColumnMap, Fit, InputEdit};
-use crate::stream::op::{KnownInput, StreamOp};
+use crate::stream::op::{KnownRowsInput, StreamOp};
 
 const UNDO_CHECK: &str = "this operator keeps a changelog's rows to find deletes of unknown ones. It has only those that passed the old filters. \
                           If you changed 'consistency' or 'plan.version', set it back; \
@@ -308,7 +308,8 @@ impl Comparison<'_> {
         }
 
         // Without the earlier rows, it would take them for new ones when its table is loaded again.
-        let finds_difference = matches!(self.new.node(entry.node).op, StreamOp::KnownRows { input: KnownInput::Reloaded, .. });
+        let finds_difference =
+            matches!(self.new.node(entry.node).op, StreamOp::KnownRows { input: KnownRowsInput::Reloaded, .. });
         if finds_difference && self.history(&descriptor.inputs[0]) != History::Ahead {
             return Decision::refuse(format!("{why}; it would lack the rows that were already read"), RELOAD_TABLE);
         }

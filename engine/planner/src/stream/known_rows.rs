@@ -11,7 +11,7 @@ use crate::ids::NodeId;
 use crate::operators::PORT_MAIN;
 use crate::runtime::graph::Route;
 use crate::state::Consistency;
-use crate::stream::op::KnownInput;
+use crate::stream::op::KnownRowsInput;
 use crate::stream::op::OnRetraction;
 use crate::stream::op::RowIdentity;
 use crate::stream::op::StreamOp;
@@ -31,7 +31,7 @@ pub(crate) fn checked(builder: &mut Builder<'_>, placed: Stream) -> Result<Strea
     let columns: Vec<usize> = (0..schema.fields().len()).collect();
     let route = if columns.is_empty() { Route::Single } else { Route::Hash(columns.clone()) };
     let rows = RowIdentity { route: columns.clone(), columns };
-    let op = StreamOp::KnownRows { rows, consistency: Consistency::Lenient, horizon: None, input: KnownInput::Changes };
+    let op = StreamOp::KnownRows { rows, consistency: Consistency::Lenient, horizon: None, input: KnownRowsInput::Changes };
     let info = NodeInfo::default()
         .changes(placed.kind)
         .detail(reworded(

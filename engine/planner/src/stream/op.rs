@@ -64,7 +64,7 @@ pub(crate) enum StreamOp {
         consistency: Consistency,
         /// A time column, and for how long after it a row is checked; `None`: for ever.
         horizon: Option<(usize, i64)>,
-        input: KnownInput,
+        input: KnownRowsInput,
     },
     RestoreMetadata {
         rows: RowIdentity,
@@ -457,7 +457,7 @@ impl PartialEq for SinkOp {
 
 /// What a `KnownRows` gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KnownInput {
+pub(crate) enum KnownRowsInput {
     Changes,
     /// With a further column, which says whether a row passes.
     Filtered,

@@ -31,7 +31,7 @@ use crate::stream::io::prefilter::Prefilter;
 use crate::stream::io::sink::Target;
 use crate::stream::io::source::Tables;
 use crate::stream::join::order::{JoinOrder, Orderer};
-use crate::stream::op::StreamOp;
+use crate::stream::op::{KnownRowsInput, StreamOp};
 use crate::stream::plan::StateBound;
 use crate::stream::plan::StreamPlan;
 use crate::stream::temporal_filter;
@@ -370,6 +370,9 @@ fn how_to_bound(operator: &StreamOp) -> &'static str {
         }
         StreamOp::TopN(_) | StreamOp::Deduplicate(_) | StreamOp::FirstRows { .. } => {
             "add window_end to PARTITION BY, or set a state TTL"
+        }
+        StreamOp::KnownRows { input: KnownRowsInput::Reloaded, .. } => {
+            "the job keeps the rows of another job's view to go on when its changes are gone: give the table 'scan.changelog.complete' = 'true' to stop instead"
         }
         StreamOp::KnownRows { .. } => {
             "the job keeps a changelog's rows to find deletes of unknown ones: aggregate it by a window, or give it 'scan.changelog.complete' = 'true'"

@@ -20,7 +20,7 @@ use crate::optimize::usage::{ColumnUsage, TableUsage};
 use crate::runtime::graph::Route;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
-use crate::stream::op::{KnownInput, RowIdentity, StreamOp};
+use crate::stream::op::{KnownRowsInput, RowIdentity, StreamOp};
 use crate::stream::plan::{Edge, NodeInfo, Retention};
 use crate::stream::properties::{ChangeKind, Stream};
 use crate::stream::row_identity;
@@ -256,7 +256,7 @@ impl Checks {
             let retention =
                 horizon.map_or_else(every_row, |_| Retention::watermark("a row is kept until its windows close".into()));
             let info = info.detail(detail).state("the columns that are read", retention);
-            let input = if has_flag { KnownInput::Filtered } else { KnownInput::Changes };
+            let input = if has_flag { KnownRowsInput::Filtered } else { KnownRowsInput::Changes };
             let op = StreamOp::KnownRows { rows, consistency: builder.consistency, horizon, input };
             stream = append(builder, stream, op, info);
             if horizon.is_none() {

@@ -13,7 +13,7 @@ use crate::expr::clock;
 use crate::runtime::graph::Route;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
-use crate::stream::op::{KnownInput, RowIdentity, StreamOp};
+use crate::stream::op::{KnownRowsInput, RowIdentity, StreamOp};
 use crate::stream::plan::{Edge, NodeInfo, Retention};
 use crate::stream::properties::Stream;
 
@@ -32,7 +32,7 @@ pub(super) fn add(builder: &mut Builder<'_>, table: &PlannedTable, wanted: &[usi
     let schema = Arc::new(Schema::new(&builder.plan[source.node].schema.fields()[..wanted.len()]));
     let columns = (0..wanted.len()).filter(|at| !varies(table, wanted[*at])).collect();
     let rows = RowIdentity { columns, route: Vec::new() };
-    let op = StreamOp::KnownRows { rows, consistency: builder.consistency, horizon: None, input: KnownInput::Reloaded };
+    let op = StreamOp::KnownRows { rows, consistency: builder.consistency, horizon: None, input: KnownRowsInput::Reloaded };
     let info = NodeInfo::default()
         .changes(source.kind)
         .detail("emits only the difference if the table is loaded again".to_owned())

@@ -25,7 +25,7 @@ use crate::stream::emission::Emission;
 use crate::stream::io::{row_keys, upserts};
 use crate::stream::join::ttl::hinted_us;
 use crate::stream::op::AsOfOp;
-use crate::stream::op::KnownInput;
+use crate::stream::op::KnownRowsInput;
 use crate::stream::op::StreamOp;
 use crate::stream::phrase::reworded;
 use crate::stream::plan::Edge;
@@ -267,7 +267,7 @@ fn version(
 /// `node`, or the source whose retractions it gives the time of their inserts: a version ends at the time of its delete.
 fn changes_as_read(builder: &Builder<'_>, node: NodeId) -> NodeId {
     let is_added = |node: &NodeId| match builder.plan[*node].op {
-        StreamOp::KnownRows { input, .. } => input != KnownInput::Reloaded,
+        StreamOp::KnownRows { input, .. } => input != KnownRowsInput::Reloaded,
         ref op => matches!(op, StreamOp::RestoreMetadata { .. }),
     };
     let input = |node: &NodeId| is_added(node).then(|| builder.plan[*node].inputs[0].from);
