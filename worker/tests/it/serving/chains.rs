@@ -258,6 +258,16 @@ fn a_view_that_only_appends_feeds_files_and_a_pattern_without_repeats() {
 }
 
 #[test]
+fn the_rows_of_a_view_count_as_bounded_state() {
+    let sql = format!(
+        "SET 'state.require_bound' = 'true'; CREATE TABLE counted (n BIGINT) WITH ({}); SELECT n FROM counted;",
+        options("counted", 1)
+    );
+    let out = crate::tiderace_with(&["explain", "-"], &sql);
+    assert_eq!(out.exit, 0, "{}", out.notes);
+}
+
+#[test]
 fn an_update_stops_a_job_that_expects_only_appends() {
     let first = Events::start(22_200);
     let folder = tempfile::tempdir().unwrap();

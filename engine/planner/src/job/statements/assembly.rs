@@ -267,7 +267,9 @@ impl ScriptPlanner<'_> {
         crate::stream::row_times::warn_of_ttl(&builder);
 
         if self.settings.require_bound {
-            for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys) {
+            // Another job's view bounds the rows that are kept of it.
+            let is_of_view = |op: &StreamOp| matches!(op, StreamOp::KnownRows { input: KnownRowsInput::Reloaded, .. });
+            for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys && !is_of_view(&node.op)) {
                 rejected.extend(node.text.statement);
                 errors.push(
                     Diagnostic::new(
@@ -370,9 +372,6 @@ fn how_to_bound(operator: &StreamOp) -> &'static str {
         }
         StreamOp::TopN(_) | StreamOp::Deduplicate(_) | StreamOp::FirstRows { .. } => {
             "add window_end to PARTITION BY, or set a state TTL"
-        }
-        StreamOp::KnownRows { input: KnownRowsInput::Reloaded, .. } => {
-            "the job keeps the rows of another job's view to go on when its changes are gone: give the table 'scan.changelog.complete' = 'true' to stop instead"
         }
         StreamOp::KnownRows { .. } => {
             "the job keeps a changelog's rows to find deletes of unknown ones: aggregate it by a window, or give it 'scan.changelog.complete' = 'true'"
