@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt8Array, UInt64Array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{concat_batches, filter_record_batch, interleave};
+use arrow::compute::{concat_batches, interleave, take_record_batch};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
@@ -46,7 +46,7 @@ pub(crate) enum Deletes {
 /// Rows as the server reads them.
 pub(crate) struct Insert {
     /// Their quoted names.
-    columns: Vec<String>,
+    pub(crate) columns: Vec<String>,
     pub(crate) data: Bytes,
 }
 
@@ -66,16 +66,20 @@ impl Block {
         Self { rows: self.rows.slice(start, length), deleted: self.deleted.slice(start, length) }
     }
 
-    /// The block without the rows at these positions.
-    pub(crate) fn without(&self, rows: impl IntoIterator<Item = usize>) -> Result<Self> {
-        let mut is_kept = vec![true; self.rows.num_rows()];
-        for row in rows {
-            is_kept[row] = false;
-        }
+    /// The rows at these positions.
+    pub(crate) fn take(&self, rows: &[usize]) -> Result<Self> {
+        let positions = UInt64Array::from_iter_values(rows.iter().map(|row| *row as u64));
+        let deleted = rows.iter().map(|row| self.deleted.value(*row)).collect();
+        Ok(Self { rows: take_record_batch(&self.rows, &positions).map_err(Diagnostic::internal)?, deleted })
+    }
 
-        let deleted =
-            self.deleted.iter().zip(&is_kept).filter_map(|(is_deleted, is_kept)| is_kept.then_some(is_deleted)).collect();
-        Ok(Self { rows: filter_record_batch(&self.rows, &BooleanArray::from(is_kept)).map_err(Diagnostic::internal)?, deleted })
+    /// The positions of all rows but these.
+    pub(crate) fn others(&self, rows: impl IntoIterator<Item = usize>) -> Vec<usize> {
+        let mut is_other = vec![true; self.rows.num_rows()];
+        for row in rows {
+            is_other[row] = false;
+        }
+        (0..is_other.len()).filter(|row| is_other[*row]).collect()
     }
 
     pub(crate) fn rejection(&self, settings: &Settings, row: usize, code: Code, message: &str) -> Rejected {
@@ -111,7 +115,13 @@ impl Block {
     }
 
     /// The data is a single batch, so the server can't take a part of it for the whole.
-    pub(crate) fn insert(&self, settings: &Settings, table: &Table, first_version: u64, deletes: Deletes) -> Result<Insert> {
+    pub(crate) fn insert(
+        &self,
+        settings: &Settings,
+        table: &Table,
+        versions: impl IntoIterator<Item = u64>,
+        deletes: Deletes,
+    ) -> Result<Insert> {
         let bindings = table.columns.bind(settings, self.rows.schema_ref())?;
         if let Some((_, flaw)) = self.flaws(&bindings).first() {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
@@ -137,7 +147,7 @@ impl Block {
 
         match &table.mode {
             Mode::Upsert { version, deleted } => {
-                columns.push((version, Arc::new(UInt64Array::from_iter_values((first_version..).take(self.rows.num_rows())))));
+                columns.push((version, Arc::new(UInt64Array::from_iter_values(versions))));
                 let mut flags = vec![0; self.deleted.len()];
                 for row in self.deleted.set_indices() {
                     flags[row] = 1;

@@ -82,18 +82,25 @@ impl Client {
         self.post(&parameters, data).map(drop)
     }
 
-    /// Runs a statement that makes a temporary table.
-    pub(crate) fn create_in_session(&self, session: &str, statement: &str) -> Attempt<()> {
-        self.post(&[("session_id", session)], statement.to_owned().into()).map(drop)
+    /// Runs a statement that makes or reads a temporary table.
+    pub(crate) fn run_in_session(&self, session: &str, statement: &str) -> Attempt<()> {
+        self.body(self.send_in_session(&[("session_id", session)], statement.to_owned().into())?).map(drop)
     }
 
     /// Inserts into a temporary table. Returns the server's words if it refuses a value.
     pub(crate) fn try_in_session(&self, session: &str, statement: &str, data: Bytes) -> Attempt<Option<String>> {
-        let reply = self.send(&[("session_id", session), ("query", statement)], data)?;
+        let reply = self.send_in_session(&[("session_id", session), ("query", statement)], data)?;
         match exception_code(&reply) {
             Some(code) if VALUE_CODES.contains(&code) => Ok(Some(reply.excerpt())),
-            Some(code) if SESSION_CODES.contains(&code) => Err(Fault::Unavailable(reply.excerpt(), reply.retry_after())),
             _ => self.body(reply).map(|_| None),
+        }
+    }
+
+    fn send_in_session(&self, parameters: &[(&str, &str)], body: Bytes) -> Attempt<Reply> {
+        let reply = self.send(parameters, body)?;
+        match exception_code(&reply) {
+            Some(code) if SESSION_CODES.contains(&code) => Err(Fault::Unavailable(reply.excerpt(), reply.retry_after())),
+            _ => Ok(reply),
         }
     }
 

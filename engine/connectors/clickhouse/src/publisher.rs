@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
 
-use tiderace_base::error::{Code, Diagnostic, Result, record};
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
@@ -14,13 +14,14 @@ use tiderace_http::delivery::open_outbox;
 use twox_hash::XxHash3_64;
 use uuid::Uuid;
 
-use crate::block::{self, Block, Deletes, Insert, Joiner};
+use crate::block::{self, Block, Deletes, Joiner};
 use crate::client::Client;
 use crate::commits::{self, Commit, Position};
 use crate::options::{ON_UNKNOWN, Settings};
+use crate::sending::Sending;
 use crate::table::{Binding, Mode, Table};
+use crate::views;
 use crate::window::Window;
-use crate::{trial, views};
 
 /// The sink adds to the highest version that it finds, which must leave room for that.
 const FOUND_VERSION_MAX: u64 = u64::MAX - (1 << 60);
@@ -207,52 +208,24 @@ impl Publisher {
                 commit = Commit { position, output: output.id, begun_ns: table.now_ns, parts, next_version, stamp, ..commit };
             }
 
-            let first_version = commit.next_version.saturating_sub(rows);
-            let encode = |block: &Block, deletes| block.insert(&client.settings, &table, first_version, deletes);
-            let blank = encode(block, Deletes::Blank)?;
+            let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
+            let sending =
+                Sending { client, table: &table, block, first_version: commit.next_version.saturating_sub(rows), token };
+            let blank = sending.encode_all(Deletes::Blank)?;
             if is_new {
                 commit.write(client)?;
             }
 
-            let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
-            let send = |insert: Insert| {
-                let statement = insert.statement(&client.settings.qualified(&client.settings.table));
-                client.insert(&statement, insert.data, &token, window.and(Some(&table)))
-            };
-            let send_block = |block: &Block, blank| match send(blank) {
-                // A computed column or a constraint may fail on defaults, as by dividing by zero.
-                Err(Fault::Failed(_)) if block.has_deletes() => send(encode(block, Deletes::WithValues)?),
+            match sending.send(blank, block.has_deletes().then_some(|| sending.encode_all(Deletes::WithValues))) {
+                Err(Fault::Failed(error)) if client.settings.refusals.policy.is_lenient() => {
+                    sending.send_accepted(error, self.outbox.is_some(), &mut refused)
+                }
                 sent => sent,
-            };
-
-            let error = match send_block(block, blank) {
-                Err(Fault::Failed(error)) if client.settings.refusals.policy.is_lenient() => error,
-                sent => return sent,
-            };
-            let found = trial::refused_rows(client, block, error, |part| encode(part, Deletes::WithValues))?;
-            refused = self.set_aside(block, &found, &token)?;
-            let rest = block.without(found.into_iter().map(|(row, _)| row))?;
-            if rest.rows.num_rows() == 0 { Ok(()) } else { send_block(&rest, encode(&rest, Deletes::Blank)?) }
+            }
         })?;
 
         client.settings.progress.note_sent(rows);
         client.settings.refusals.note(&refused);
-        Ok(refused)
-    }
-
-    /// `found` has the refused rows of the insert with this token, and the server's words.
-    fn set_aside(&self, block: &Block, found: &[(usize, String)], token: &str) -> Result<Refused> {
-        let settings = &self.client.settings;
-        let mut refused = Refused::new(settings.refusals.policy);
-        for (row, why) in found {
-            let change = if block.deleted.value(*row) { "the deletion of a row" } else { "a row" };
-            let message = format!("ClickHouse has refused {change}: {}", record::value(why));
-            refused.add(block.rejection(settings, *row, Code::DatabaseRefused, &message))?;
-        }
-
-        if self.outbox.is_some() {
-            settings.refusals.store(token, &refused)?;
-        }
         Ok(refused)
     }
 

@@ -1,7 +1,7 @@
 //! Finds the rows that the target's constraints and computed columns refuse. They are tried on a temporary copy of its definition,
 //! which stores nothing. So the other rows still go in as one insert, which a repeat can be told by.
 
-use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::error::{Diagnostic, Result, record};
 use tiderace_connect::connect::refusals::sift;
 use tiderace_http::client::{Attempt, Fault};
 use uuid::Uuid;
@@ -22,7 +22,7 @@ pub(crate) fn refused_rows(
     let target = client.settings.qualified(&client.settings.table);
     let session = Uuid::new_v4().to_string();
     let create = format!("CREATE OR REPLACE TEMPORARY TABLE {TABLE} ENGINE = Null AS {target}");
-    match client.create_in_session(&session, &create) {
+    match client.run_in_session(&session, &create) {
         Err(Fault::Failed(denial)) => {
             let hint = format!(
                 "to find the rows that are at fault, the user needs the privilege CREATE ARBITRARY TEMPORARY TABLE: {}",
@@ -46,5 +46,11 @@ pub(crate) fn refused_rows(
         Some((before, after)) => format!("{before}{target} {}", after.split_once(") ").map_or(after, |(_, rest)| rest)),
         None => why,
     };
-    Ok(refused.into_iter().map(|(row, why)| (row, named(why))).collect())
+    Ok(refused.into_iter().map(|(row, why)| (row, with_marked_values(&named(why)))).collect())
+}
+
+/// Only a broken constraint is known to keep its row's values for the end.
+fn with_marked_values(why: &str) -> String {
+    why.split_once(" Column values:")
+        .map_or_else(|| record::value(why), |(rule, values)| format!("{rule} Column values: {}", record::value(values.trim())))
 }

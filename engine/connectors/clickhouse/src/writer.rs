@@ -53,7 +53,7 @@ impl Writer {
         }
 
         self.rejected.extend(flaws.iter().map(|(row, flaw)| block.rejection(&self.settings, *row, Code::FieldRange, flaw)));
-        block.without(flaws.into_iter().map(|(row, _)| row))
+        block.take(&block.others(flaws.into_iter().map(|(row, _)| row)))
     }
 
     /// Stores the block as records of at most `rows_max` rows.

@@ -19,7 +19,7 @@ use super::moves::Moves;
 use super::offline::{self, Leftovers, Offline, OfflineTable, SinkRun};
 use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
-use super::refused::RefusedRows;
+use super::refused::{self, RefusedRows};
 use super::remote::Remote;
 use super::revisions::{Revisions, checkpoint_in, table_of};
 use crate::checkpoint::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
@@ -31,7 +31,6 @@ use crate::defects::Defect;
 use crate::error::Result;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
-use crate::operators::RowPolicy;
 use crate::options::RunOptions;
 use crate::wake::{IDLE_TIMEOUT, Wake};
 
@@ -216,12 +215,14 @@ impl Coordinator {
         let has_run = state.has_checkpointed || options.has_run && state.revisions.is_empty();
         let is_unchanged = directory.found.is_some() && directory.start().is_none() && inherited.is_empty();
 
+        let refused_rows =
+            |(name, sink): (&str, &SinkRef)| (sink.clone(), Arc::new(RefusedRows::new(table_folder(directory.path(), name))));
         Ok(Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
             cuts_at_once: awaits_failover || !followers.is_empty() || directory.start().is_some_and(|start| start.is_imported),
             updated: tables.0.iter().map(|(_, sink)| has_updates(graph, sink)).collect(),
-            refused: refused_rows(graph, &tables, directory.path()),
+            refused: Vec::from_iter(refused::tables(graph).map(refused_rows)),
             publisher: Publisher::new(tables, control.clone()),
             inherited,
             undo,
@@ -742,16 +743,6 @@ impl Coordinator {
         // Each change is complete before the lock is released.
         self.collected.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// A table that is itself written with dead letters has nodes that can't pass on their own.
-fn refused_rows(graph: &Graph, tables: &Tables, volume: &Path) -> Vec<(SinkRef, Arc<RefusedRows>)> {
-    let has_dead_letters = |sink: &SinkRef| {
-        let mut nodes = graph.nodes.iter().filter(|node| matches!(&node.role, Role::Sink(spec) if Arc::ptr_eq(&spec.sink, sink)));
-        sink.capabilities().stores_refused_rows && nodes.all(|node| node.policy == RowPolicy::DeadLetter)
-    };
-    let tables = tables.0.iter().filter(|(_, sink)| has_dead_letters(sink));
-    tables.map(|(name, sink)| (sink.clone(), Arc::new(RefusedRows::new(table_folder(volume, name))))).collect()
 }
 
 /// See [`JobRun::is_new_target`].

@@ -84,7 +84,7 @@ pub(crate) use moves::{CoreMoves, Layout, Moves, PREFIXES, PrefixSet, Share};
 pub(crate) use node_state::NodeState;
 pub(crate) use prefetched::EarlyCopy;
 pub(crate) use preloaded::{Preloaded, expected_bytes};
-pub(crate) use refused::RefusedRows;
+pub(crate) use refused::{RefusedRows, may_have_dead_letters};
 pub(crate) use removal::purge_job;
 pub use revisions::remove_finished;
 pub(crate) use shared_position::SharedPosition;

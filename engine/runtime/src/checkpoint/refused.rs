@@ -8,14 +8,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use tiderace_base::sync::lock;
 use tiderace_connect::table_files;
+use tiderace_protocol::Checkpoint;
 
-use crate::connect::{Rejected, refused_files};
+use super::revisions::table_of;
+use crate::connect::{Rejected, SinkRef, refused_files};
 use crate::error::Result;
+use crate::graph::{Graph, Role};
+use crate::operators::RowPolicy;
 
 /// For each file, the checkpoint that has its rows.
 const TAKEN_FILE: &str = "refused-taken";
@@ -23,6 +27,25 @@ const TAKEN_FILE: &str = "refused-taken";
 const NOTED_CHECKPOINTS: u64 = 2;
 /// No further file is read while so many rows wait for a core.
 const READY_ROWS_MAX: usize = 10_000;
+
+/// The tables whose commits may produce dead letters. One that is itself written with dead letters can't pass on its own.
+pub(super) fn tables(graph: &Graph) -> impl Iterator<Item = (&str, &SinkRef)> {
+    graph.sinks().into_iter().filter(|(_, sink)| {
+        let mut nodes = graph.nodes.iter().filter(|node| matches!(&node.role, Role::Sink(spec) if Arc::ptr_eq(&spec.sink, sink)));
+        sink.capabilities().stores_refused_rows && nodes.all(|node| node.policy == RowPolicy::DeadLetter)
+    })
+}
+
+/// Whether the job must run even if it has finished, as far as a worker with this checkpoint can tell. A last checkpoint has output
+/// of these tables only if they got their dead letters afterwards, as when that output was refused.
+pub(crate) fn may_have_dead_letters(graph: &Graph, checkpoint: Option<&Checkpoint>) -> bool {
+    let has_output = |name: &str, checkpoint: &Checkpoint| {
+        let mut output = checkpoint.parts.iter().flat_map(|part| part.output(0));
+        output.any(|(_, node, pieces)| table_of(node) == table_of(name) && !pieces.is_empty())
+    };
+    let last = checkpoint.filter(|checkpoint| checkpoint.finished);
+    tables(graph).any(|(name, _)| last.is_none_or(|last| has_output(name, last)))
+}
 
 /// The refused rows of one sink table on this worker.
 #[derive(Debug)]

@@ -348,14 +348,12 @@ impl Core {
     }
 
     fn has_room(&mut self, at: usize) -> bool {
-        if self.waits_for_index(at) {
+        if self.waits_for_index(at) || self.waits_for_commit(at) {
             return false;
         }
 
-        // A sink waits for a commit as late as it can, as nodes of other cores may need its marks to reach their cut.
-        let is_before_cut = matches!(self.nodes[at].stage, Stage::Sink(_)) && !self.allows(self.inboxes[at].epoch().next());
         let has_room = match &mut self.nodes[at].stage {
-            Stage::Sink(sink) => sink.has_room() && !(is_before_cut && sink.awaits_commit()),
+            Stage::Sink(sink) => sink.has_room(),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
                 self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max, self.work.time())
             }

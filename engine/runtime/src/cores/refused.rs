@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::{Core, Stage};
 use crate::checkpoint::{RefusedRows, SinkShare};
 use crate::error::Result;
 use crate::operators::{EpochMark, RowAccounts};
@@ -14,19 +15,17 @@ pub(super) struct CommitLetters {
     /// The checkpoint of the current epoch.
     version: u64,
     has_input_ended: bool,
-    /// The last checkpoint, once that has all of the node's rows.
+    /// The first checkpoint that has all of the node's rows.
     awaited: Option<u64>,
-    is_waiting: bool,
 }
 
 impl CommitLetters {
     pub fn of(share: &SinkShare) -> Option<Self> {
         let rows = share.refused_rows()?;
-        Some(Self { rows, version: share.first_version(), has_input_ended: false, awaited: None, is_waiting: false })
+        Some(Self { rows, version: share.first_version(), has_input_ended: false, awaited: None })
     }
 
-    pub fn emit(&mut self, accounts: &mut RowAccounts) -> Result<()> {
-        self.is_waiting = false;
+    pub fn emit(&self, accounts: &mut RowAccounts) -> Result<()> {
         self.rows.take(self.version).into_iter().try_for_each(|row| accounts.reject(row))
     }
 
@@ -41,16 +40,22 @@ impl CommitLetters {
 
     pub fn note_cut(&mut self, version: u64) {
         self.version = version + 1;
-        self.awaited = self.has_input_ended.then_some(version);
+        self.awaited = self.awaited.or(self.has_input_ended.then_some(version));
     }
 
-    /// Whether another checkpoint would be of no use yet.
-    pub fn awaits_commit(&mut self) -> bool {
-        self.is_waiting = self.awaited.is_some_and(|version| !self.rows.is_published(version));
-        self.is_waiting
+    /// Whether all its rows are in a checkpoint, and the last one is not published yet.
+    pub fn awaits_commit(&self) -> bool {
+        self.awaited.is_some() && !self.rows.is_published(self.version - 1)
     }
+}
 
-    pub fn has_news(&self) -> bool {
-        self.is_waiting && self.awaited.is_some_and(|version| self.rows.is_published(version))
+impl Core {
+    /// A sink that awaits a commit ends epochs on schedule, as a source would: other cores may need its marks and its cuts.
+    pub(super) fn waits_for_commit(&mut self, at: usize) -> bool {
+        if !matches!(&self.nodes[at].stage, Stage::Sink(sink) if sink.awaits_commit()) {
+            return false;
+        }
+        let ticks = i64::try_from(self.tick_of(self.inboxes[at].epoch()).0).unwrap_or(i64::MAX);
+        self.env.now_us() < self.started_us.saturating_add(ticks.saturating_mul(self.tick_us))
     }
 }

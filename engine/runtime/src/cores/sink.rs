@@ -131,8 +131,8 @@ impl SinkStage {
     }
 
     /// See [`CommitLetters::awaits_commit`].
-    pub fn awaits_commit(&mut self) -> bool {
-        self.letters.as_mut().is_some_and(CommitLetters::awaits_commit)
+    pub fn awaits_commit(&self) -> bool {
+        self.letters.as_ref().is_some_and(CommitLetters::awaits_commit)
     }
 
     /// Whether the writer has capacity.
@@ -143,11 +143,11 @@ impl SinkStage {
         }
     }
 
-    /// Whether a full writer has capacity again, or an awaited commit has returned.
+    /// Whether a full writer has capacity again.
     pub fn has_news(&self) -> bool {
         match &self.writer {
             Writer::Core(_) => false,
-            Writer::Io(io) => io.was_full && io.room() || self.letters.as_ref().is_some_and(CommitLetters::has_news),
+            Writer::Io(io) => io.was_full && io.room(),
         }
     }
 
@@ -180,7 +180,7 @@ impl SinkStage {
     /// Ends the epoch of `mark`. Returns `More` if the writer is full or the slice is used up.
     pub fn on_mark(&mut self, mark: &EpochMark, rows: &mut RowAccounts) -> Result<Progress> {
         let is_accounted = self.account(rows)?;
-        if let Some(letters) = &mut self.letters {
+        if let Some(letters) = &self.letters {
             letters.emit(rows)?;
         }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_protocol::{Command, Join, Phase, Pieces, State, Step};
 
-use crate::checkpoint::{Coordinator, Directory};
+use crate::checkpoint::{Coordinator, Directory, may_have_dead_letters};
 use crate::cluster::alignment::Alignment;
 use crate::cluster::{Participant, Peers};
 use crate::connect::JobRun;
@@ -206,7 +206,7 @@ impl Driver {
     }
 
     fn join(&mut self) -> Result<Join> {
-        let Setup { options, placement, participant, .. } = &self.setup;
+        let Setup { graph, options, placement, participant, .. } = &self.setup;
         let mut join = Join {
             cores: placement.cores_each as u16,
             vnodes: options.max_parallelism,
@@ -216,10 +216,11 @@ impl Driver {
 
         if let (Some(directory), Some(checkpoints)) = (&self.directory, &options.checkpoints) {
             directory.describe(&mut join)?;
+            join.reopens_finished = checkpoints.reopens_finished || may_have_dead_letters(graph, join.checkpoint.as_ref());
+
             let stored = join.checkpoint.iter_mut().chain(join.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
             let parts = stored.flat_map(|checkpoint| &mut checkpoint.parts).filter(|_| !Defect::JoinsWithAllPieces.is_on());
             self.withheld = parts.flat_map(|part| part.reduce(participant.worker as u16, JOINED_PART_BYTES_MAX)).collect();
-            join.reopens_finished = checkpoints.reopens_finished;
         } else {
             join.expects_checkpoint = false;
         }

@@ -9,6 +9,7 @@ use tiderace_engine::connect::Connectors;
 use tiderace_engine::embed::PipelineBuilder;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+const INTERVAL: Duration = Duration::from_millis(100);
 const ROWS: i64 = 60;
 const DEAD_LETTER: &str = "on_error = 'dead_letter(letters)',";
 
@@ -33,20 +34,25 @@ pub fn check(target: &impl Refusing) {
     }
 }
 
+/// With the long interval, the refused rows are in the checkpoint that finishes the job.
 fn a_stopped_job_goes_on_when_its_table_gets_a_policy(target: &impl Refusing) {
-    let job = SuiteJob::new(target, "stopped", 1_000_000);
-    let error = job.resume("").wait().unwrap_err();
-    assert!(error.message.contains("no_sevens"), "{error}");
-    assert!(error.hint.as_ref().is_some_and(|hint| hint.contains("'on_error' = 'dead_letter(<table>)'")), "{error}");
+    for (name, interval) in [("stopped", INTERVAL), ("finished", Duration::from_secs(60))] {
+        let job = SuiteJob::new(target, name, 60);
+        let error = job.resume("", interval).wait().unwrap_err();
+        assert!(error.message.contains("no_sevens"), "{error}");
+        assert!(error.hint.as_ref().is_some_and(|hint| hint.contains("'on_error' = 'dead_letter(<table>)'")), "{error}");
 
-    job.resume(DEAD_LETTER).wait().unwrap();
-    job.assert_outcome(true);
+        for _ in 0..2 {
+            job.resume(DEAD_LETTER, interval).wait().unwrap();
+            job.assert_outcome(true);
+        }
+    }
 }
 
 fn each_refused_row_is_one_dead_letter_despite_crashes(target: &impl Refusing) {
     let job = SuiteJob::new(target, "crashes", 30);
     for rows in [5, 15, 25, 35] {
-        let running = job.resume(DEAD_LETTER);
+        let running = job.resume(DEAD_LETTER, INTERVAL);
         let since = Instant::now();
         while target.values(job.name).len() < rows && !running.is_finished() {
             assert!(since.elapsed() < TIMEOUT, "the target has no {rows} rows");
@@ -56,7 +62,7 @@ fn each_refused_row_is_one_dead_letter_despite_crashes(target: &impl Refusing) {
         drop(running.wait());
     }
 
-    job.resume(DEAD_LETTER).wait().unwrap();
+    job.resume(DEAD_LETTER, INTERVAL).wait().unwrap();
     job.assert_outcome(true);
 }
 
@@ -89,9 +95,9 @@ impl<'a, T: Refusing> SuiteJob<'a, T> {
         builder.cores(2).patience(TIMEOUT).setting("engine.tick", "10 ms")
     }
 
-    fn resume(&self, policy: &str) -> Pipeline {
+    fn resume(&self, policy: &str, interval: Duration) -> Pipeline {
         let builder = self.builder(policy).checkpoints(self.folder.path().join("state"));
-        builder.checkpoint_interval(Duration::from_millis(100)).start().unwrap()
+        builder.checkpoint_interval(interval).start().unwrap()
     }
 
     #[track_caller]

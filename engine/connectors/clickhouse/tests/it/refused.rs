@@ -1,8 +1,10 @@
 //! Rows that the table refuses.
 
+use std::time::Duration;
+
 use tiderace_engine::connect::Connectors;
 
-use crate::job::{INPUT, add, assert_fails, resume, resume_with, until};
+use crate::job::{INPUT, add, assert_fails, builder, resume, resume_with, until};
 use crate::refusal_suite::{self, Refusing};
 use crate::server::{APPENDS, ClickHouse, UPSERTS};
 use crate::sink_suite::parse_values;
@@ -58,4 +60,25 @@ fn an_error_of_a_view_skips_no_row() {
         server.options("o")
     );
     assert_fails(resume_with(&sql, server.home.path(), &[(1, 1), (2, 3)]), "TR-3270", "materialized view");
+}
+
+#[test]
+fn a_key_whose_update_was_refused_is_still_deleted() {
+    let server = ClickHouse::start();
+    server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64, CONSTRAINT positive CHECK v > 0, {UPSERTS} ORDER BY k"));
+    let sql = format!(
+        "{INPUT} CREATE TABLE o (k INT PRIMARY KEY NOT ENFORCED, v BIGINT) WITH (on_error = 'skip', {});
+         INSERT INTO o SELECT k, sum(v) FROM t GROUP BY k HAVING sum(v) <> 0;",
+        server.options("o")
+    );
+
+    // All in one insert. Key 2 comes back after its delete, and key 3 is never stored.
+    let job = builder(&sql).checkpoints(server.home.path().join("state")).checkpoint_interval(Duration::from_secs(60));
+    let job = job.start().unwrap();
+    for rows in [&[(1, 1), (2, 1), (3, -5), (4, 1)][..], &[(1, -6), (2, -6), (4, -6)], &[(1, 5), (2, 5), (3, 5)], &[(2, 9)]] {
+        add(&job, rows.iter().copied());
+        job.flush().unwrap();
+    }
+    job.stop().unwrap();
+    assert_eq!(server.sql("SELECT k, v FROM test.o FINAL ORDER BY k"), "2|9\n4|1");
 }

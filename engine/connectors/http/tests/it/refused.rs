@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tiderace_engine::connect::Connectors;
 
-use crate::job::{INPUT, add, assert_fails, await_status, builder, resume, run, until};
+use crate::job::{INPUT, add, assert_fails, await_status, builder, crash, resume, run, until};
 use crate::refusal_suite::{self, Refusing};
 use crate::server::{Request, Server, reply};
 
@@ -99,6 +99,27 @@ fn later_rows_pass_one_that_always_fails_unless_they_have_an_order() {
         assert_eq!([count(1), count(2)], [1, 1]);
         assert!(job.job().connectors().iter().flat_map(|(.., status)| &status.counts).all(|(_, rows)| *rows == 0));
     }
+}
+
+#[test]
+fn a_sink_that_waits_for_its_dead_letters_holds_up_no_checkpoint() {
+    let server = Server::start(|request| reply(if has_seven(request) { 500 } else { 200 }, ""));
+    let sql = format!(
+        "{INPUT} CREATE TABLE letters (raw STRING) WITH (connector = 'blackhole');
+         CREATE TABLE o (v BIGINT) WITH (connector = 'http', format = 'json', url = '{}', on_error = 'dead_letter(letters)');
+         INSERT INTO o VALUES (7);
+         INSERT INTO o SELECT v FROM t;",
+        server.url
+    );
+
+    let folder = tempfile::tempdir().unwrap();
+    let job = resume(&sql, folder.path()).unwrap();
+    await_status(&job, "500");
+    for value in 1..=3 {
+        add(&job, [(0, value)]);
+        until(&job, || server.requests().iter().any(|request| values(request) == [value]));
+    }
+    crash(job);
 }
 
 #[test]

@@ -190,7 +190,8 @@ impl Table {
     fn refuse(&mut self, change: &Change<'_>, fault: &Fault) -> Attempt<()> {
         let why = match fault {
             _ if fault.has_number(&[OTHER_KEY]) => "the row of another key has its key or a unique value".to_owned(),
-            Fault::Refused(why) => record::value(why),
+            Fault::Refused(why) if without_value(why) == *why => why.clone(),
+            Fault::Refused(why) => format!("a value is invalid or taken: {}", record::value(why)),
             _ => "it is larger than max_allowed_packet".to_owned(),
         };
 

@@ -1,6 +1,6 @@
 //! Rows that the database refuses. Its errors don't identify the row, so a block is bisected under savepoints until one is left.
 
-use tiderace_base::error::{Code, Diagnostic, Result, record};
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::jdbc::DEAD_LETTER_TABLE;
 use tiderace_connect::connect::refusals::{self, Policy, Refused};
 use tiderace_connect::connect::{Options, Rejected};
@@ -18,14 +18,16 @@ pub struct Handling {
     table: Option<String>,
 }
 
-/// Whether an SQLSTATE is about a value or a constraint.
-fn is_of_row(state: &str) -> bool {
-    state.starts_with("22") || state.starts_with("23")
+/// Whether an error is about a value or a constraint, or is a trigger's `RAISE EXCEPTION`.
+fn is_of_row(state: &str, message: &str) -> bool {
+    // A database that refuses all writes for a wraparound has the same state.
+    let is_too_large = state == "54000" && (message.contains("index row") || message.contains("row is too big"));
+    state.starts_with("22") || state.starts_with("23") || state == "P0001" || is_too_large
 }
 
 /// Adds a hint to an error caused by a row.
 pub fn advised(fault: Fault, diagnose: impl FnOnce(Fault) -> Diagnostic) -> Diagnostic {
-    if !matches!(&fault, Fault::Refused { state, .. } if is_of_row(state)) {
+    if !matches!(&fault, Fault::Refused { state, message } if is_of_row(state, message)) {
         return diagnose(fault);
     }
     diagnose(fault).hint(format!(
@@ -42,7 +44,7 @@ pub fn try_part(
 ) -> PgResult<Option<(String, String)>> {
     connection.execute("SAVEPOINT part")?;
     match part(connection) {
-        Err(Fault::Refused { state, message }) if is_of_row(&state) => {
+        Err(Fault::Refused { state, message }) if is_of_row(&state, &message) => {
             connection.until(b'Z')?;
             connection.execute("ROLLBACK TO part; RELEASE part").map(|()| Some((state, message)))
         }
@@ -134,7 +136,7 @@ impl Handling {
         }
 
         let change = if is_deletion { "the deletion of a row" } else { "a row" };
-        let message = format!("PostgreSQL has refused {change} of {origin}: {}", record::value(message));
+        let message = format!("PostgreSQL has refused {change} of {origin}: {message}");
         Ok(Rejected { code, message, origin: origin.to_owned(), position: None, raw: values.to_owned() })
     }
 }

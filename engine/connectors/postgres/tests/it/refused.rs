@@ -13,7 +13,11 @@ impl Refusing for Server {
 
     fn create(&self, name: &str) -> String {
         let options = Target::create(self, name);
-        self.sql(&format!("ALTER TABLE {name} ADD CONSTRAINT no_sevens CHECK (v % 7 <> 0)"));
+        self.sql(&format!(
+            "ALTER TABLE {name} ADD CONSTRAINT no_sevens CHECK (v % 14 <> 0);
+             CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ''no_sevens''; END';
+             CREATE TRIGGER odd_sevens BEFORE INSERT ON {name} FOR EACH ROW WHEN (NEW.v % 14 = 7) EXECUTE FUNCTION refuse()"
+        ));
         options
     }
 
