@@ -98,6 +98,11 @@ impl Call<'_> {
         self.args[index].to_array(self.rows)
     }
 
+    /// As [`Self::column`], but a constant has only one row.
+    pub fn unrepeated(&self, index: usize) -> Result<ArrayRef> {
+        self.args[index].to_array(1)
+    }
+
     fn internal(&self, index: usize) -> DataFusionError {
         error(Code::Internal, format!("argument {index} has unexpected type {}", self.args[index].data_type()))
     }

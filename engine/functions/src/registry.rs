@@ -60,6 +60,8 @@ fn own() -> impl Iterator<Item = &'static Function> {
         json::text::FUNCTIONS,
         datetime::convert_tz::FUNCTIONS,
         datetime::overlaps::FUNCTIONS,
+        datetime::fields::FUNCTIONS,
+        text::any_pattern::FUNCTIONS,
     ]
     .into_iter()
     .flatten()
@@ -133,6 +135,12 @@ pub const REWRITTEN: &[(&str, &str, &str)] = &[
     ("grouping_id", "grouping_id(key, …)", "The same as grouping(key, …): a bit for each key that the row's grouping set lacks."),
     ("object_of", "object_of('class', 'field', value, …)", "A ROW with these fields."),
     ("map_of", "MAP[key, value, …]", "A MAP of these keys and values; also map_of(key, value, …)."),
+    (
+        "make_interval",
+        "make_interval([years, months, weeks, days, hours, mins, secs])",
+        "An INTERVAL of these fields, which are 0 by default and may be named: make_interval(days => 2).",
+    ),
+    ("timezone", "timezone(zone, time)", "The same as time AT TIME ZONE zone."),
     (
         "timestampadd",
         "timestampadd(unit, count, time)",

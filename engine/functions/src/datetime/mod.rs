@@ -7,6 +7,7 @@ pub(crate) mod convert;
 pub(crate) mod convert_tz;
 pub(crate) mod date_bin;
 pub(crate) mod date_part;
+pub(crate) mod fields;
 pub(crate) mod interval;
 pub(crate) mod overlaps;
 pub(crate) mod pattern;

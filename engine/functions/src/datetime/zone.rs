@@ -24,7 +24,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[Function {
          TIMESTAMP_LTZ. A zone is a name ('Europe/Berlin') or an offset ('+02:00').",
     properties: Properties::PLAIN,
     types: |types| match types {
-        [DataType::Timestamp(_, Some(_)), zone] if is_text(zone) => {
+        [DataType::Timestamp(_, Some(_)) | DataType::Date32, zone] if is_text(zone) => {
             Some((vec![timestamp_ltz(), DataType::Utf8View], timestamp()))
         }
         [DataType::Timestamp(_, None), zone] if is_text(zone) => Some((vec![timestamp(), DataType::Utf8View], timestamp_ltz())),

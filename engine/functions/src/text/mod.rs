@@ -1,5 +1,6 @@
 //! String functions.
 
+pub(crate) mod any_pattern;
 pub(crate) mod charsets;
 pub(crate) mod encodings;
 pub(crate) mod flink;

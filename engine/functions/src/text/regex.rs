@@ -94,6 +94,16 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         types: |types| takes(types, &[TEXT, TEXT, INTEGER, INTEGER, TEXT, INTEGER], 4, INTEGER),
         eval: match_position,
     },
+    Function {
+        name: "regexp_first_group",
+        aliases: &[],
+        family: INTERNAL,
+        signature: "substring(text FROM expression)",
+        doc: "The part that the first group matches, or the whole expression if it has no group.",
+        properties: Properties::BY_SECOND_ARGUMENT,
+        types: |types| takes(types, &[TEXT, TEXT], 0, TEXT),
+        eval: first_group,
+    },
 ];
 
 /// A piece of the replacement string.
@@ -339,6 +349,20 @@ fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
         }
         let groups = usize::from(matcher.groups() > 1)..matcher.groups();
         groups.into_iter().try_for_each(|group| push(matcher.group(group).map(|range| &text[range]))).map(|()| true)
+    })
+}
+
+fn first_group(call: &Call<'_>) -> Result<ArrayRef> {
+    let mut previous = None;
+    let mut pattern = String::new();
+    call.map_to_text(&mut |row, out| {
+        with_flags(row.text(1), "", &mut pattern)?;
+        let text = row.text(0);
+        let matcher = Matcher::reuse(&mut previous, &pattern)?;
+        let group = usize::from(matcher.groups() > 1);
+        let Some(found) = matcher.find(text, group)? else { return Ok(false) };
+        out.push_str(&text[found]);
+        Ok(true)
     })
 }
 

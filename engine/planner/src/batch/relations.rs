@@ -15,9 +15,16 @@ use crate::parse::{names, walk, window};
 
 /// Calls `change` for each relation in FROM that is not a CTE.
 struct Relations<F> {
-    /// The CTE names of the enclosing queries.
-    with: Vec<Vec<String>>,
+    /// Those of the enclosing queries.
+    with: Vec<Names>,
     change: F,
+}
+
+/// The names of a query's CTEs.
+struct Names {
+    all: Vec<String>,
+    /// How many are in scope. Without RECURSIVE, a CTE sees only those before it.
+    defined: usize,
 }
 
 impl<F: FnMut(&mut TableFactor) -> Result<()>> VisitorMut for Relations<F> {
@@ -25,19 +32,26 @@ impl<F: FnMut(&mut TableFactor) -> Result<()>> VisitorMut for Relations<F> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Diagnostic> {
         let names = query.with.iter().flat_map(|with| &with.cte_tables).map(|cte| cte.alias.name.value.clone());
-        self.with.push(names.collect());
+        let all: Vec<String> = names.collect();
+        let is_recursive = query.with.as_ref().is_some_and(|with| with.recursive);
+        self.with.push(Names { defined: if is_recursive { all.len() } else { 0 }, all });
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<Diagnostic> {
         self.with.pop();
+        // A query's CTEs are the first queries to be visited in it.
+        if let Some(outer) = self.with.last_mut() {
+            outer.defined = outer.all.len().min(outer.defined + 1);
+        }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Diagnostic> {
         let TableFactor::Table { name, args: None, .. } = factor else { return self.changed(factor) };
+        let mut in_scope = self.with.iter().rev().flat_map(|names| &names.all[..names.defined]);
         if let [ObjectNamePart::Identifier(ident)] = name.0.as_mut_slice()
-            && let Some(known) = self.with.iter().rev().flatten().find(|known| names::matches(ident, known))
+            && let Some(known) = in_scope.find(|known| names::matches(ident, known))
         {
             ident.value.clone_from(known);
             return ControlFlow::Continue(());

@@ -2,6 +2,7 @@
 //! ignored. [`rewrite`] lists the rewrites in their order. The functions here parse and normalize a script.
 
 pub(crate) mod any_element;
+mod any_pattern;
 pub(crate) mod array_query;
 pub(crate) mod balance;
 pub(crate) mod cast_names;

@@ -11,8 +11,8 @@ use super::clauses::{
 };
 use super::functions::{function_forms, json};
 use super::{
-    array_query, balance, cast_names, hints, join_order, numbers, row_values, standard_forms, state_ttl, unique_names,
-    unsupported,
+    any_pattern, array_query, balance, cast_names, hints, join_order, numbers, row_values, standard_forms, state_ttl,
+    unique_names, unsupported,
 };
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};
@@ -107,6 +107,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn post_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
+        unnest::without_lateral(factor);
         if let TableFactor::MatchRecognize { table, .. } = factor {
             unsupported::relation(table, self.errors);
         }
@@ -148,6 +149,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         unsupported::check_expr(expr, self.errors);
+        self.errors.extend(any_pattern::rewrite(expr).err());
         self.errors.extend(row_values::rewrite(expr).err());
         self.errors.extend(array_query::rewrite(expr).err());
         self.errors.extend(standard_forms::rewrite(expr).err());

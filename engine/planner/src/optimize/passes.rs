@@ -36,7 +36,7 @@ use crate::normalize::{any_element, expression_names};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 use crate::time::Zone;
-use crate::workarounds::{declared_not_null, empty_subquery, scalar_calls, unnest_keys};
+use crate::workarounds::{declared_not_null, empty_subquery, scalar_calls, sort_without_columns, unnest_keys};
 
 /// A named rewrite.
 enum RewriteStep {
@@ -107,6 +107,7 @@ const PASSES: &[RewriteStep] = {
         Pass { name: "sessions_to_rows", phase: Optimization, scope: Batch, run: |plan, _| session_rows::expand(plan) },
         Pass { name: "windows_to_rows", phase: Optimization, scope: Batch, run: |plan, _| window_rows::expand(plan) },
         Pass { name: "apply_rules", phase: Optimization, scope: All, run: apply_rules },
+        Pass { name: "avoid_sorts_without_columns", phase: Optimization, scope: Batch, run: |plan, _| sort_without_columns::avoid(plan) },
         Pass { name: "guard_join_keys", phase: Optimization, scope: All, run: |plan, cx| guard_join_keys(plan, &cx.rules()) },
         Pass { name: "unpin_conditions", phase: Optimization, scope: Jobs, run: |plan, _| unmarked(plan, Mark::Pinned) },
         Pass { name: "guard_conditions", phase: Optimization, scope: Batch, run: |plan, _| guard_conditions(plan) },
@@ -238,7 +239,7 @@ fn apply_semantics(query: &mut Query, cx: &Context<'_>) -> Result<()> {
 fn expand_synonyms(query: &mut Query, cx: &Context<'_>) -> Result<()> {
     let done = match cx.target {
         Target::Job { session, .. } => synonyms::write_out_in_job(query, &|name| session.has_function(name)),
-        Target::Batch(_) => synonyms::write_out(query),
+        Target::Batch(_) => synonyms::write_out(query, &|name| cx.is_scalar(name)),
     };
     done.map_err(external)
 }

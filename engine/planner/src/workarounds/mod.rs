@@ -24,6 +24,7 @@ pub(crate) mod row_casts;
 pub(crate) mod scalar_calls;
 pub(crate) mod set_operation_counts;
 pub(crate) mod simplifier;
+pub(crate) mod sort_without_columns;
 pub(crate) mod subqueries;
 pub(crate) mod unnest_keys;
 

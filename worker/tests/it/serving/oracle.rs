@@ -32,7 +32,9 @@ const SHARES: [&str; 5] = [
     "WITH t AS (SELECT ? AS total FROM items GROUP BY note) SELECT total / nullif(sum(total) OVER (), 0) FROM t",
 ];
 
-const OTHERS: [&str; 16] = [
+const OTHERS: [&str; 18] = [
+    "SELECT count(*) FROM (SELECT row_number() OVER (ORDER BY random()) AS n FROM items) t WHERE n < 3",
+    "SELECT timezone('UTC', '2024-01-01 10:00'), greatest(small > 5, 'f') FROM items",
     "SELECT ceil(extract(month FROM seen) / 3) FROM items",
     "SELECT n / 7 FROM (SELECT sum(big) AS n FROM items UNION ALL SELECT count(*) FROM items) t",
     "SELECT avg(total) FROM (SELECT sum(price) AS total FROM items GROUP BY note) t",
@@ -51,6 +53,24 @@ const OTHERS: [&str; 16] = [
     "SELECT floor(small) / 2, round(big) / 2 FROM items",
 ];
 
+/// These also run in the job, as views.
+const SHARED: [&str; 14] = [
+    "SELECT id, timezone('Asia/Tokyo', seen) AS a, timezone('UTC', timezone('Asia/Tokyo', seen)) AS b, timezone('UTC', day) AS c FROM items",
+    "SELECT a.id, age(a.seen, b.day) AS a, age(b.day, a.seen) AS b, age(a.day - 60, b.day) AS c FROM items a, items b",
+    "SELECT id, age(seen::timestamptz, TIMESTAMPTZ '2023-01-31 23:30:00Z') AS a, extract(year FROM age(day, '2000-07-01')) AS b FROM items",
+    "SELECT id, make_interval(days => small, secs => price) AS a, make_interval(1, id, 2, 3, -4, 5, 6.5) AS b, make_interval() AS c FROM items",
+    "SELECT id, seen + make_interval(0, id, mins => '90') AS a FROM items",
+    "SELECT id, COALESCE(day, '2000-01-01') AS a, coalesce(seen::timestamptz, '2000-06-01 10:00') AS b, coalesce(small > 5, 'yes') AS c FROM items",
+    "SELECT coalesce(day, NULL, '2000-01-01') AS a, coalesce(max(seen - seen), '1 day') AS b FROM items GROUP BY coalesce(day, NULL, '2000-01-01')",
+    "SELECT id, substring(day::text FROM '-(..)-') AS a, substring('cab' FROM note || '.') AS b, substring(note FROM '(x)?c') AS c, substring('cab' FROM id) AS d FROM items",
+    "SELECT id, note LIKE ANY (ARRAY['a%', 'b_']) AS a, note NOT ILIKE ALL ('{A%,NULL}') AS b, note LIKE ANY (ARRAY[]::text[]) AS c FROM items",
+    r"SELECT id, 'a.c' LIKE ANY (ARRAY[note || '.%', '%_' || note]) AS a, note ~* ANY (ARRAY['^C']) AS b, note || '%' LIKE ALL (ARRAY['_\%', 'a%']) AS c FROM items",
+    "SELECT id, n FROM items CROSS JOIN LATERAL unnest(ARRAY[id, small]) n",
+    "SELECT id, u.n, u.place FROM items LEFT JOIN LATERAL unnest(string_to_array(note, ',')) WITH ORDINALITY u (n, place) ON true",
+    "WITH first AS (SELECT id FROM items), items AS (SELECT id + 1 AS id FROM items WHERE id > 2) SELECT * FROM items JOIN first USING (id)",
+    "SELECT count(*) AS n FROM (SELECT * FROM items ORDER BY random() LIMIT 3) few",
+];
+
 /// The sorted rows. Numbers are rounded, as their scales differ.
 fn values(rows: impl Iterator<Item = impl AsRef<str>>) -> Vec<String> {
     let value =
@@ -61,7 +81,7 @@ fn values(rows: impl Iterator<Item = impl AsRef<str>>) -> Vec<String> {
 }
 
 fn queries() -> Vec<String> {
-    let mut all = Vec::from(OTHERS.map(str::to_owned));
+    let mut all = Vec::from_iter(SHARED.into_iter().chain(OTHERS).map(str::to_owned));
     for (at, of_row) in OF_ROW.iter().enumerate() {
         all.push(format!("SELECT ({of_row}) / 4 FROM items"));
         for (nth, of_group) in OF_GROUP.iter().enumerate() {
@@ -78,10 +98,12 @@ fn queries_give_the_values_of_postgresql() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("items.csv"), ROWS.replace("NULL", "").replace('\'', "").replace(", ", ",")).unwrap();
 
+    let views = String::from_iter(SHARED.iter().enumerate().map(|(at, sql)| format!("CREATE MATERIALIZED VIEW v{at} AS {sql};")));
     let sql = format!(
         "SET 'table.local-time-zone' = 'Europe/Oslo';
          CREATE TABLE input ({COLUMNS}) WITH (connector = 'filesystem', path = 'items.csv', format = 'csv');
-         CREATE MATERIALIZED VIEW items AS SELECT id, small, big, price, nullif(note, '') AS note, day, seen FROM input;"
+         CREATE MATERIALIZED VIEW items AS SELECT id, small, big, price, nullif(note, '') AS note, day, seen FROM input;
+         {views}"
     );
 
     let job = Served::start(folder.path(), &sql, &[]);
@@ -96,9 +118,10 @@ fn queries_give_the_values_of_postgresql() {
 
     let mut client = job.connect().unwrap();
     let mut differences = Vec::new();
-    for (query, expected) in queries.iter().zip(answers) {
+    let of_views = Vec::from_iter((0..SHARED.len()).map(|at| format!("TABLE v{at}")));
+    for (query, expected) in queries.iter().zip(&answers).chain(of_views.iter().zip(&answers)) {
         let actual = client.query(query).map(|rows| values(rows.iter()));
-        if actual.as_ref() != Ok(&expected) {
+        if actual.as_ref() != Ok(expected) {
             differences.push(format!("{query}\n  gives {actual:?}\n  and not {expected:?}"));
         }
     }

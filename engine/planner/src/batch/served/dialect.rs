@@ -40,9 +40,9 @@ pub(super) fn rewrite(query: &mut Query) {
             } => {
                 *float = DataType::DoublePrecision;
             }
-            ast::Expr::Function(call) if names::last(&call.name) == AT_TIME_ZONE => {
+            ast::Expr::Function(call) if let Some(at) = zone_position(&names::last(&call.name)) => {
                 if let FunctionArguments::List(list) = &mut call.args
-                    && let [_, FunctionArg::Unnamed(FunctionArgExpr::Expr(ast::Expr::Value(literal)))] = list.args.as_mut_slice()
+                    && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(ast::Expr::Value(literal)))) = list.args.get_mut(at)
                     && let Value::SingleQuotedString(zone) = &mut literal.value
                     && zone.starts_with(['+', '-'])
                 {
@@ -68,6 +68,11 @@ pub(super) fn rewrite(query: &mut Query) {
 
         ControlFlow::Continue(())
     });
+}
+
+/// Which argument of a function is the zone to convert a time to.
+fn zone_position(function: &str) -> Option<usize> {
+    ["timezone", AT_TIME_ZONE].iter().position(|name| name.eq_ignore_ascii_case(function))
 }
 
 /// DataFusion's `regexp_count` and `regexp_instr` cannot be interrupted, and may take quadratic time.

@@ -1,6 +1,6 @@
 //! Plans the operators of [`ByType`].
 
-use arrow::datatypes::{DataType, Field};
+use arrow::datatypes::{DataType, Field, IntervalUnit};
 use datafusion::common::utils::list_ndims;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions::expr_fn::{greatest, trunc};
@@ -25,6 +25,8 @@ impl ExprPlanner for TypedRewrites {
             ByType::ArrayOverload => array_overload(value, schema)?,
             ByType::Subscripts => without_negative_subscripts(value),
             ByType::Moved => moved(value, schema)?,
+            ByType::PatternSubstring => pattern_substring(value, schema)?,
+            ByType::Alternatives => with_typed_literals(value, schema),
             ByType::IntegerResult => match other.get_type(schema)? {
                 kind if kind.is_integer() => cast(trunc(vec![value]), kind),
                 _ => value,
@@ -86,6 +88,37 @@ fn array_overload(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         _ => return Ok(Expr::ScalarFunction(call)),
     };
     Ok(builtin(name)?.call(call.args))
+}
+
+fn pattern_substring(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    let is_text = |value: &Expr| value.get_type(schema).is_ok_and(|kind| kind.is_string());
+    match expr {
+        Expr::ScalarFunction(call) if call.args.get(1).is_some_and(is_text) => Ok(builtin("regexp_first_group")?.call(call.args)),
+        other => Ok(other),
+    }
+}
+
+fn with_typed_literals(mut expr: Expr, schema: &DFSchema) -> Expr {
+    // A name in another letter case has given the call an alias.
+    if let Expr::Alias(alias) = &mut expr {
+        *alias.expr = with_typed_literals(std::mem::take(&mut *alias.expr), schema);
+        return expr;
+    }
+    if expr.get_type(schema).is_ok() {
+        return expr;
+    }
+
+    let Expr::ScalarFunction(call) = &mut expr else { return expr };
+    let is_text = |value: &Expr| value.as_literal().is_some_and(|literal| literal.try_as_str().is_some());
+    let others = call.args.iter().filter(|value| !is_text(value)).cloned().collect();
+    let Ok(kind) = call.func.call(others).get_type(schema) else { return expr };
+
+    // The difference of two times has no days or months.
+    let kind = if let DataType::Duration(_) = kind { DataType::Interval(IntervalUnit::MonthDayNano) } else { kind };
+    for text in call.args.iter_mut().filter(|value| is_text(value)) {
+        *text = cast(std::mem::take(text), kind.clone());
+    }
+    expr
 }
 
 fn without_negative_subscripts(mut chain: Expr) -> Expr {

@@ -38,7 +38,7 @@ const SIZE_MAX: Size = Size { nodes: 5000, depth: 128 };
 const BUILT_IN_TABLES: &str = "cumulate generate_series hop json_object_keys parquet_scan range session table tumble unnest";
 
 /// Built-in functions that jobs of earlier releases may have declared themselves. The planner generates no calls of them.
-const REPLACEABLE: [&str; 2] = ["constant_time_eq", "hmac"];
+const REPLACEABLE: [&str; 4] = ["constant_time_eq", "hmac", "make_interval", "timezone"];
 
 pub(crate) fn define(session: &mut Session, definition: &FunctionDefinition, provided: &Provided) -> Result<()> {
     if session.functions.admits(&definition.name, definition.if_not_exists, definition.or_replace)? {

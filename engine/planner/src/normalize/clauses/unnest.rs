@@ -200,6 +200,29 @@ impl VisitorMut for Unqualify {
     }
 }
 
+/// UNNEST is lateral anyway. After that word, the parser takes it for a table function.
+pub(crate) fn without_lateral(factor: &mut TableFactor) {
+    let TableFactor::Function { name, alias, args, with_ordinality, .. } = factor else { return };
+    if names::last(name).eq_ignore_ascii_case("unnest")
+        && let Some(array_exprs) = positional(args).filter(|arrays| !arrays.is_empty())
+    {
+        let with_ordinality = *with_ordinality;
+        *factor = TableFactor::UNNEST {
+            alias: alias.take(),
+            array_exprs,
+            with_offset: false,
+            with_offset_alias: None,
+            with_ordinality,
+        };
+    }
+}
+
+fn positional(args: &[FunctionArg]) -> Option<Vec<Expr>> {
+    let value =
+        |arg: &FunctionArg| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = arg { Some(expr.clone()) } else { None };
+    args.iter().map(value).collect()
+}
+
 /// `generate_series(…)` in FROM is UNNEST of that list.
 pub(crate) fn series_as_unnest(factor: &mut TableFactor) {
     const NAME: &str = "generate_series";
@@ -211,10 +234,7 @@ pub(crate) fn series_as_unnest(factor: &mut TableFactor) {
     };
 
     let Some(name) = names::last_ident(name).filter(|name| name.value.eq_ignore_ascii_case(NAME)) else { return };
-    let args = args
-        .iter()
-        .map(|arg| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = arg { Some(expr.clone()) } else { None });
-    let Some(args) = args.collect() else { return };
+    let Some(args) = positional(args) else { return };
 
     let mut alias = alias.take().unwrap_or(TableAlias { explicit: true, name: Ident::new(NAME), columns: Vec::new(), at: None });
     if alias.columns.is_empty() {

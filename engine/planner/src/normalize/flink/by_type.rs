@@ -29,10 +29,14 @@ pub(crate) enum ByType {
     NestedText,
     /// Give a time plus a multiple of an INTERVAL the type that it has with that INTERVAL alone.
     Moved,
+    /// A call of `substring`: search for its second argument if that is text.
+    PatternSubstring,
+    /// A call such as `coalesce`: give its string literals the type of the other values, if they have no common type otherwise.
+    Alternatives,
 }
 
 /// In the order of the enum.
-const OPERATORS: [(ByType, &str); 11] = [
+const OPERATORS: [(ByType, &str); 13] = [
     (ByType::ArrayOverload, marker!("array overload")),
     (ByType::PeriodEnd, marker!("period end")),
     (ByType::Whole, marker!("whole")),
@@ -44,6 +48,8 @@ const OPERATORS: [(ByType, &str); 11] = [
     (ByType::Padded, marker!("padded")),
     (ByType::NestedText, marker!("nested text")),
     (ByType::Moved, marker!("moved")),
+    (ByType::PatternSubstring, marker!("pattern substring")),
+    (ByType::Alternatives, marker!("alternatives")),
 ];
 
 impl ByType {
@@ -52,7 +58,7 @@ impl ByType {
         OPERATORS.iter().find(|(_, known)| known == name).map(|(rewrite, _)| *rewrite)
     }
 
-    pub(super) fn of(self, value: &Expr) -> Expr {
+    pub(in crate::normalize) fn of(self, value: &Expr) -> Expr {
         self.with(value, &Expr::value(Value::Null))
     }
 

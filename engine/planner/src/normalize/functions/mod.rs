@@ -6,5 +6,6 @@ pub(crate) mod format_date;
 pub(crate) mod function_forms;
 pub(crate) mod json;
 pub(crate) mod json_paths;
+mod postgres_forms;
 pub(crate) mod printf;
 pub(crate) mod synonyms;

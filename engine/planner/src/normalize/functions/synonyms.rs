@@ -7,7 +7,7 @@ use sqlparser::ast::{
     OrderByExpr, Query, Spanned, Subscript, Value, VisitMut,
 };
 
-use super::printf;
+use super::{postgres_forms, printf};
 use crate::error::{Code, Diagnostic, Result};
 use crate::infer::literal;
 use crate::normalize;
@@ -73,10 +73,6 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("weekday", [_]) => "(dayofweek($1) - 1)",
         ("isodow", [_]) => "((dayofweek($1) + 5) % 7 + 1)",
         ("strlen", [_]) => "octet_length($1)",
-        ("age", _) => {
-            return Err(Diagnostic::new(Code::UnknownFunction, "function `age` does not exist")
-                .hint("timestampdiff(YEAR, born, current_date) counts whole years; MONTH and DAY work too"));
-        }
         (time_join::MARKER, [kind, ..]) if text(kind)? == "broadcast" => "true",
         (time_join::MARKER, _) => {
             return Err(Diagnostic::new(Code::Unsupported, "ASOF, temporal and lookup joins are only supported in jobs")
@@ -98,9 +94,12 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
 
 const JSON_AT_PATH: &str = "coalesce(json_value($1, $2), json_query($1, $2))";
 
-/// Replaces each such call in a batch query.
-pub(crate) fn write_out(query: &mut Query) -> Result<()> {
+/// Replaces each such call in a batch query. `is_defined` takes a function's name in lower case.
+pub(crate) fn write_out(query: &mut Query, is_defined: &dyn Fn(&str) -> bool) -> Result<()> {
     replace(query, |expr| {
+        if let Some(ours) = postgres_forms::expand(expr, is_defined)? {
+            return Ok(Some(ours));
+        }
         if let Some(ours) = forms::expand(expr, false)? {
             return Ok(Some(ours));
         }
@@ -112,6 +111,9 @@ pub(crate) fn write_out(query: &mut Query) -> Result<()> {
 /// Replaces the calls that a job can run. `is_defined` takes a function's name in lower case.
 pub(crate) fn write_out_in_job(node: &mut impl VisitMut, is_defined: &dyn Fn(&str) -> bool) -> Result<()> {
     replace(node, |expr| {
+        if let Some(ours) = postgres_forms::expand(expr, is_defined)? {
+            return Ok(Some(ours));
+        }
         if let Some(ours) = forms::expand(expr, true)? {
             return Ok(Some(ours));
         }
