@@ -1,6 +1,6 @@
 -- Each line must give the same names, types and values as on PostgreSQL, where `items` is a materialized view too.
 SELECT attname, attnum, atttypid, atttypid::regtype::text, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'items'::regclass AND attnum > 0 ORDER BY attnum DESC
-SELECT c.relkind, (SELECT string_agg(attname, ',' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0) FROM pg_class c WHERE relname LIKE 'item_'
+SELECT c.relname, (SELECT string_agg(attname, ',' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0) FROM pg_class c WHERE relname LIKE 'item_'
 SELECT i.indkey::text, i.indkey[0], k.n, a.attname FROM pg_index i, unnest(indkey) WITH ORDINALITY k (number, n) JOIN pg_attribute a ON attnum = number WHERE attrelid = indrelid AND indexrelid = 'public.items_by_name'::regclass ORDER BY 3
 SELECT generate_subscripts(indkey, 1), unnest(indkey), (information_schema._pg_expandarray(indkey)).n, pg_get_indexdef(indexrelid) FROM pg_index WHERE indexrelid = to_regclass('items_by_name')
 SELECT t.typname, e.typname, t.typreceive::text, p.proname FROM pg_type t LEFT JOIN pg_type e ON e.oid = t.typelem JOIN pg_proc p ON p.oid = t.typsend WHERE t.oid IN (16, 23, 1007, 1184, 1700, 2950) ORDER BY e.typname NULLS FIRST, 1

@@ -28,8 +28,8 @@ test("TypeORM", async (context) => {
 test("Kysely", async (context) => {
   const database = new Kysely({ dialect: new PostgresDialect({ pool: new Pool({ connectionString: url }) }) });
   context.after(() => database.destroy());
-  // It leaves out materialized views, as on PostgreSQL.
-  assert.deepEqual(await database.introspection.getTables(), []);
+  const tables = (await database.introspection.getTables()).map((table) => `${table.name} ${table.columns.length}`);
+  assert.deepEqual(tables, ["Kinds 10", "items 3", "totals 2"]);
   assert.ok((await database.introspection.getSchemas()).some((schema) => schema.name === "public"));
   const nested = jsonArrayFrom(database.selectFrom("items").select(["id", "name"]).where("id", "=", 2));
   assert.deepEqual(await database.selectNoFrom(nested.as("items")).execute(), [{ items: [{ id: 2, name: "item 2" }] }]);

@@ -239,6 +239,39 @@ class Checks(unittest.TestCase):
                 for is_binary in (False, True):
                     self.assertEqual(outcome(self.ours, sql, is_binary), outcome(self.oracle, sql, is_binary))
 
+    def test_tools_that_add_up_lists_find_each_view_and_column_once(self):
+        views = ["Kinds", "items", "totals"]
+        ordinary, materialized = "SELECT viewname FROM pg_views", "SELECT matviewname FROM pg_matviews"
+        for sql in (ordinary, materialized, f"{ordinary} UNION ALL {materialized}"):
+            self.assertEqual(sorted(name for (name,) in self.rows(sql)), views, sql)
+        columns = """SELECT column_name FROM information_schema.columns WHERE table_name = 'totals' UNION ALL
+            SELECT attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE relname = 'totals' AND relkind = 'm'"""
+        self.assertEqual(self.rows(columns), [("customer",), ("total",)])
+        self.ours.execute("SET tiderace.pg_matviews = off")
+        self.assertEqual((self.rows(materialized), len(self.rows(f"{ordinary} UNION ALL {materialized}"))), ([], 3))
+
+    def test_another_connection_finds_and_cancels_a_statement(self):
+        other = self.enterContext(psycopg.connect(URL, autocommit=True, application_name="report"))
+        changes = other.cursor().stream("SUBSCRIBE kinds")
+        next(changes)
+        its_row = "FROM pg_stat_activity WHERE application_name = 'report' AND now() - query_start < interval '1 hour'"
+        self.assertEqual(self.rows(f"SELECT pid, state, query {its_row}"), [(other.info.backend_pid, "active", "SUBSCRIBE kinds")])
+        for unsafe in (f"SELECT pg_cancel_backend(pid) {its_row} LIMIT 0", f"SELECT pid {its_row} AND pg_cancel_backend(pid)"):
+            self.assertRaises(errors.FeatureNotSupported, self.rows, unsafe)
+        self.assertEqual(self.rows(f"SELECT pg_cancel_backend(pid) {its_row}"), [(True,)])
+        self.assertRaises(errors.QueryCanceled, next, changes)
+
+    def test_a_transaction_has_one_number(self):
+        with self.ours.transaction():
+            first = self.rows("SELECT txid_current()")
+            self.assertEqual(self.rows("SELECT txid_current() WHERE pg_postmaster_start_time() < now()"), first)
+        self.assertGreater(self.rows("SELECT txid_current()"), first)
+
+    def test_a_json_column_is_jsonb_as_django_needs(self):
+        for binary in (False, True):
+            cursor = self.ours.execute("SELECT document, document -> 0 FROM kinds", binary=binary)
+            self.assertEqual(([column.type_display for column in cursor.description], cursor.fetchall()), (["jsonb"] * 2, [([1], 1)]))
+
     def test_json_parameters_stay_json(self):
         document = psycopg.types.json.Jsonb({"b": [1]})
         self.assertEqual(self.rows("SELECT json_build_array(%s), %s -> %s", document, document, "b"), [([{"b": [1]}], [1])])

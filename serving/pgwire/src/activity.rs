@@ -76,15 +76,18 @@ impl Work {
     /// A query has `?` for its constants, as another role may see it.
     pub fn subject(&self) -> Option<String> {
         match self {
-            Self::Query(sql) => {
-                let tokens = tokenize(sql).ok()?;
-                let parts = tokens.iter().flat_map(|token| [if token.space.is_empty() { "" } else { " " }, without_value(token)]);
-                Some(parts.flat_map(str::chars).take(QUERY_CHARS_MAX).collect::<String>().trim().to_owned())
-            }
+            Self::Query(sql) => without_values(sql),
             Self::Subscription(view) => Some(view.clone()),
             Self::Reader => None,
         }
     }
+}
+
+/// The beginning of a statement with `?` for its constants, and without comments.
+pub(crate) fn without_values(sql: &str) -> Option<String> {
+    let tokens = tokenize(sql).ok()?;
+    let parts = tokens.iter().flat_map(|token| [if token.space.is_empty() { "" } else { " " }, without_value(token)]);
+    Some(parts.flat_map(str::chars).take(QUERY_CHARS_MAX).collect::<String>().trim().to_owned())
 }
 
 fn without_value<'a>(token: &Token<'a>) -> &'a str {

@@ -17,6 +17,7 @@ use crate::server::Server;
 use crate::slots::Slot;
 use crate::sql::command::{Command, Name, Source, Target};
 use crate::sql::parser::parse_one;
+use crate::sql::question_marks;
 use crate::subscribe::Changes;
 use crate::values::types;
 
@@ -53,7 +54,7 @@ impl Server {
 }
 
 fn source(sql: &str) -> crate::error::Result<Source> {
-    match parse_one(sql)? {
+    match parse_one(&question_marks::numbered(sql)?)? {
         Command::Read(source, Target::Client) => Ok(source),
         _ => Err(Error::unsupported("a statement other than SELECT, SUBSCRIBE or SHOW").hint("use a PostgreSQL client")),
     }

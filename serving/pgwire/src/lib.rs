@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod activity;
+mod backends;
 mod catalog;
 mod client;
 mod cursor;

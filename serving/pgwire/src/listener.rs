@@ -91,12 +91,14 @@ async fn connection(
     let Some((mut wire, (reader, _slot))) = admitted else { return };
 
     let catalog = reader.catalog.clone();
-    let (key, cancels) = server.register_cancel();
+    let backend = server.backends.register(catalog.login.role(), address);
     let outcome: Result<()> = tokio::select! {
         biased;
         error = catalog.closed() => Err(error),
-        outcome = Session::new(&mut wire, reader).run(key, cancels) => outcome,
+        () = backend.terminated.cancelled() => Err(terminated()),
+        outcome = Session::new(&mut wire, reader, &backend).run() => outcome,
     };
+    drop(backend);
 
     if let Err(error) = &outcome
         && error.diagnostic.code == Code::ClientLimit
@@ -105,6 +107,10 @@ async fn connection(
     }
     drop(catalog);
     wire.close(outcome.err()).await;
+}
+
+fn terminated() -> Error {
+    Error::new(Code::QueryCanceled, "the connection was ended by pg_terminate_backend").state("57P01").fatal()
 }
 
 async fn admit(

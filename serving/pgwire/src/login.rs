@@ -35,7 +35,7 @@ pub(crate) async fn log_in(server: &Server, wire: &mut Wire, address: IpAddr, tl
         Frontend::Startup(startup) => startup,
         // Most clients send it without TLS.
         Frontend::CancelRequest(request) => {
-            server.cancel((request.pid, request.secret_key.as_i32().unwrap_or_default()));
+            server.backends.cancel((request.pid, request.secret_key.as_i32().unwrap_or_default()));
             return Ok(None);
         }
         _ => return Err(Error::protocol("expected a startup message")),

@@ -198,7 +198,7 @@ impl Reader {
         let declared =
             Vec::from_iter(description.parameters.iter().map(|known| Some(known.clone()).filter(|known| !known.is_string())));
         let sql = query.sql.clone();
-        let catalog = self.catalog.clone();
+        let catalog = self.catalog.for_query(query);
         let run = move || Ok(Interpreted::bind(&sql, &declared).and_then(|bound| bound.run(&catalog, &values)));
         let (rows, assignments) = self.catalog.run.views.run_blocking(run).await??;
         self.assignments = assignments;
@@ -285,6 +285,7 @@ impl Reader {
         self.pinned = None;
         self.has_read = false;
         self.catalog.settings.end_transaction();
+        self.catalog.transaction_id = self.catalog.backends.new_transaction_id();
     }
 
     pub async fn subscribe(&self, request: &Subscribe, prepared: Prepared<'_>) -> Result<Changes> {
@@ -322,7 +323,7 @@ impl Reader {
     }
 
     async fn plan(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Plan> {
-        let scope = Arc::new(QueryScope::new(self.catalog.clone(), query.declared.clone()));
+        let scope = Arc::new(QueryScope::new(self.catalog.for_query(query), query.declared.clone()));
         let planned = self.catalog.run.views.prepare(&query.sql, declared, scope.clone()).await;
         let statement = planned.map_err(|error| locate(error, query))?;
         if statement.schema().fields().len() > COLUMNS_MAX {

@@ -1,7 +1,6 @@
 //! What all connections share.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tiderace_access::{Access, Login};
@@ -12,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::activity::Activities;
+use crate::backends::Backends;
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::job::{JobInfo, Run};
@@ -20,9 +20,6 @@ use crate::login::Tls;
 use crate::reader::Reader;
 use crate::settings::Settings;
 use crate::slots::{Slot, Slots};
-
-/// The process id and the secret by which a client cancels its statement. Both are random.
-pub(crate) type CancelKey = (i32, i32);
 
 /// Takes a connection that begins with TLS or HTTP/2 through its login, and returns the rest of it.
 pub type OtherProtocol = fn(Server, TcpStream, Option<Tls>) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>>;
@@ -38,7 +35,7 @@ pub struct Server {
     connections_max: usize,
     pub(crate) other_protocol: Option<OtherProtocol>,
     plan_bytes: Arc<Semaphore>,
-    cancels: Arc<Mutex<HashMap<CancelKey, watch::Sender<()>>>>,
+    pub(crate) backends: Arc<Backends>,
 }
 
 impl Server {
@@ -54,7 +51,7 @@ impl Server {
             connections_max: CONNECTIONS_MAX,
             other_protocol: None,
             plan_bytes: Arc::new(Semaphore::new(PLAN_BYTES_MAX)),
-            cancels: Arc::default(),
+            backends: Backends::new(),
         }
     }
 
@@ -116,24 +113,16 @@ impl Server {
             Error::limit(format!("the server already has {} connections", self.connections_max), "close some, or use a pool")
                 .state("53300")
         })?;
-        let activities = self.activities.clone();
-        let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0, activities };
+        let catalog = Catalog {
+            settings: Settings::new(run.views.zone()),
+            run,
+            login,
+            process_id: 0,
+            transaction_id: self.backends.new_transaction_id(),
+            reads_matviews: false,
+            activities: self.activities.clone(),
+            backends: self.backends.clone(),
+        };
         Ok((Reader::new(catalog, self.plan_bytes.clone(), self.run.subscribe()), slot))
-    }
-
-    /// The receiver changes whenever [`Self::cancel`] is called with the key.
-    pub(crate) fn register_cancel(&self) -> (CancelKey, watch::Receiver<()>) {
-        // The first and the last 32 bits of such a UUID are all random.
-        let random = uuid::Uuid::new_v4().as_u128();
-        let key = ((random >> 97) as i32, random as i32);
-        let mut cancels = self.cancels.lock().unwrap_or_else(PoisonError::into_inner);
-        cancels.retain(|_, sender| !sender.is_closed());
-        (key, cancels.entry(key).or_default().subscribe())
-    }
-
-    pub(crate) fn cancel(&self, key: CancelKey) {
-        if let Some(sender) = self.cancels.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
-            sender.send_replace(());
-        }
     }
 }

@@ -69,6 +69,7 @@ const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("standard_conforming_strings", "on", Values::Fixed(&["true"])),
     ("statement_timeout", "30s", Values::Timeout(STATEMENT_TIMEOUT)),
     ("tiderace.after", "", Values::WriteTokens),
+    ("tiderace.pg_matviews", "on", Values::OneOf(&["on", "off"])),
     ("tiderace.read", "latest", Values::OneOf(&["latest", "committed"])),
     ("tiderace.snapshot_timeout", "60s", Values::Timeout(SNAPSHOT_TIMEOUT)),
     ("TimeZone", "UTC", Values::Zone),

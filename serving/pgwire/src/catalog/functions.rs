@@ -2,9 +2,11 @@
 
 use pgwire::api::Type;
 
+use super::connections::{instant, interrupt};
 use super::objects::Objects;
-use super::relations::{Kind, quote_name};
+use super::relations::{Kind, VIEW_DEFINITION, quote_name};
 use super::value::Value;
+use crate::backends::Backend;
 use crate::settings::SERVER_VERSION;
 use crate::sql::tokens::{Token, tokenize};
 use crate::values::types;
@@ -32,6 +34,10 @@ pub(super) fn find(name: &str) -> Option<(Type, Body)> {
         }
         "current_setting" => (Type::TEXT, |call| some(call.objects.catalog.settings.find(call.text(0)?).ok()?.1)),
         "pg_backend_pid" => (Type::INT4, |call| some(call.objects.catalog.process_id)),
+        "pg_cancel_backend" => (Type::BOOL, |call| interrupt(call, Backend::cancel)),
+        "pg_terminate_backend" => (Type::BOOL, |call| interrupt(call, |backend| backend.terminated.cancel())),
+        "pg_postmaster_start_time" => (Type::TIMESTAMPTZ, |call| some(instant(call.objects.catalog.backends.began))),
+        "txid_current" => (Type::INT8, |call| some(call.objects.catalog.transaction_id)),
         "pg_advisory_unlock_all" => (Type::TEXT, |_| some("")),
         "pg_my_temp_schema" => (Type::OID, |_| some(0)),
         "pg_is_in_recovery" | "pg_is_other_temp_schema" | "pg_relation_is_publishable" => (Type::BOOL, |_| some(false)),
@@ -68,7 +74,7 @@ pub(super) fn find(name: &str) -> Option<(Type, Body)> {
         "pg_stat_get_numscans" => (Type::INT8, |_| None),
         "pg_database_size" => (Type::INT8, |call| some(call.objects.views().map(|view| view.bytes).sum::<i64>())),
         "pg_size_pretty" => (Type::TEXT, |call| some(pretty_size(call.number(0)?))),
-        "pg_get_viewdef" => (Type::TEXT, |_| some("-- see the job's SQL")),
+        "pg_get_viewdef" => (Type::TEXT, |_| some(VIEW_DEFINITION)),
         _ if ALWAYS_NULL.split(' ').any(|known| known == name) => (Type::TEXT, |_| None),
         _ => return None,
     };

@@ -1,4 +1,4 @@
-//! The rows of `information_schema`. Unlike PostgreSQL's it lists materialized views, so that tools offer them.
+//! The rows of `information_schema`.
 
 use arrow::datatypes::DataType;
 use pgwire::api::Type;

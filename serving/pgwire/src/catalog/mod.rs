@@ -1,5 +1,6 @@
 //! What a client can learn about the job. Everything here leaves out the views that its role may not read.
 
+mod connections;
 mod definitions;
 mod functions;
 mod information_schema;
@@ -24,10 +25,11 @@ use self::objects::Objects;
 pub(crate) use self::relations::quote_name;
 use self::value::Row;
 use crate::activity::{Activities, Listed, Work};
+use crate::backends::Backends;
 use crate::error::{Error, Result};
 use crate::job::{Run, run_ended};
 use crate::settings::Settings;
-use crate::sql::command::Name;
+use crate::sql::command::{Name, Query};
 
 /// Lets subscribers receive the last checkpoint of a run, whose token is the one that resumes.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
@@ -38,10 +40,18 @@ pub(crate) struct Catalog {
     pub login: Login,
     pub settings: Settings,
     pub process_id: i32,
+    pub transaction_id: i64,
+    /// Whether the current query names `pg_matviews`.
+    pub reads_matviews: bool,
     pub activities: Activities,
+    pub backends: Arc<Backends>,
 }
 
 impl Catalog {
+    pub fn for_query(&self, query: &Query) -> Self {
+        Self { reads_matviews: query.words.iter().any(|word| word == "pg_matviews"), ..self.clone() }
+    }
+
     pub fn views(&self) -> impl Iterator<Item = &ViewInfo> {
         self.run.views.list().iter().filter(|view| self.login.may_select(&view.name))
     }

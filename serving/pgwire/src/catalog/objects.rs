@@ -9,6 +9,7 @@ use super::value::Value;
 use crate::sql::parser::parse_name;
 use crate::values::types::{self, TYPES};
 
+pub(super) const DATABASE: i64 = 1;
 // The same numbers as in PostgreSQL.
 pub(super) const OWNER: i64 = 10;
 pub(super) const PG_CATALOG: i64 = 11;

@@ -1,10 +1,14 @@
 //! The rows of `pg_catalog`. The tables that aren't named here are empty, as a job has no such objects.
+//!
+//! A view is an ordinary one here, as in `information_schema`: tools add the columns of materialized views to those that they find
+//! there. Only `pg_matviews` calls it materialized.
 
 use pgwire::api::Type;
 
+use super::connections;
 use super::definitions::{Cells, cells};
-use super::objects::{OWNER, Objects, PG_CATALOG, PUBLIC, SCHEMAS, procedure_name};
-use super::relations::{Attribute, Kind, Relation};
+use super::objects::{DATABASE, OWNER, Objects, PG_CATALOG, PUBLIC, SCHEMAS, procedure_name};
+use super::relations::{Attribute, Kind, Relation, VIEW_DEFINITION};
 use super::value::Value;
 use crate::settings::parse_duration;
 use crate::values::types::{self, TYPES, TypeInfo};
@@ -17,20 +21,24 @@ const UTF8: i64 = 6;
 pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
     let catalog = &objects.catalog;
     let role = objects.catalog.login.role();
+    let lists_matviews = catalog.settings.get("tiderace.pg_matviews") == "on";
     match table {
         "pg_am" => vec![cells! {"oid": BTREE, "amname": "btree", "amtype": "i"}],
         "pg_attribute" => objects.relations.iter().flat_map(Relation::attributes).map(attribute).collect(),
         "pg_class" => objects.relations.iter().map(class).collect(),
         "pg_constraint" => objects.indexes().filter(|index| index.kind == Kind::Key).map(constraint).collect(),
         "pg_database" => vec![cells! {
-            "oid": 1, "datname": &*catalog.run.name, "datdba": OWNER, "encoding": UTF8, "dattablespace": TABLESPACE,
+            "oid": DATABASE, "datname": &*catalog.run.name, "datdba": OWNER, "encoding": UTF8, "dattablespace": TABLESPACE,
             "datallowconn": true, "datconnlimit": -1, "datlocprovider": "c", "datcollate datctype": "C",
         }],
         "pg_index" | "pg_indexes" | "pg_stat_user_indexes" => objects.indexes().map(index).collect(),
-        "pg_matviews" | "pg_stat_all_tables" | "pg_stat_user_tables" | "pg_statio_all_tables" | "pg_statio_user_tables" => {
+        "pg_matviews" if !lists_matviews => Vec::new(),
+        // A query that adds up both lists must find each view once.
+        "pg_views" if lists_matviews && catalog.reads_matviews => Vec::new(),
+        "pg_matviews" | "pg_views" | "pg_stat_all_tables" | "pg_stat_user_tables" | "pg_statio_all_tables" | "pg_statio_user_tables" => {
             Vec::from_iter(objects.views().map(|view| cells! {
-                "relid": view.oid, "schemaname": "public", "matviewname relname": &*view.name, "matviewowner": role,
-                "hasindexes": view.has_index, "ispopulated": true, "n_live_tup": view.rows,
+                "relid": view.oid, "schemaname": "public", "matviewname viewname relname": &*view.name, "matviewowner viewowner": role,
+                "hasindexes": view.has_index, "ispopulated": true, "n_live_tup": view.rows, "definition": VIEW_DEFINITION,
             }))
         }
         "pg_namespace" => SCHEMAS.map(|(oid, name)| cells! {"oid": oid, "nspname": name, "nspowner": OWNER}).into(),
@@ -47,6 +55,7 @@ pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
             "rolsuper rolcreaterole rolcreatedb rolreplication rolbypassrls usecreatedb usesuper userepl usebypassrls": false,
         }],
         "pg_settings" => catalog.settings.all().map(setting).collect(),
+        "pg_stat_activity" => connections::rows(catalog),
         "pg_tablespace" => vec![cells! {"oid": TABLESPACE, "spcname": "pg_default", "spcowner": OWNER}],
         "pg_type" => TYPES.iter().flat_map(|info| [&info.scalar, &info.array].map(|pg_type| data_type(objects, info, pg_type))).collect(),
         _ => Vec::new(),
@@ -54,7 +63,7 @@ pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
 }
 
 fn class(relation: &Relation) -> Cells {
-    let (kind, method) = if relation.is_view() { ("m", 0) } else { ("i", BTREE) };
+    let (kind, method) = if relation.is_view() { ("v", 0) } else { ("i", BTREE) };
     cells! {
         "oid": relation.oid, "relname": &*relation.name, "relnamespace": PUBLIC, "relowner": OWNER, "relkind": kind, "relam": method,
         "reltuples": relation.rows, "relnatts": relation.columns.len() as i64, "relhasindex": relation.has_index,

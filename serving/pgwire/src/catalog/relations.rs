@@ -9,6 +9,8 @@ use crate::values::types;
 
 /// Lower numbers mean built-in objects to clients.
 const FIRST_OID: i64 = 16_384;
+/// In place of a view's query, which may name what the role cannot read.
+pub(super) const VIEW_DEFINITION: &str = "-- see the job's SQL";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {

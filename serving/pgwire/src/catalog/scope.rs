@@ -14,6 +14,7 @@ use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_views::{CLIENT_TEXT, Dialect, Scope};
 
+use super::connections::{check_interruptions, interrupts};
 use super::definitions::Definition;
 use super::functions::{self, Call};
 use super::objects::Objects;
@@ -49,7 +50,9 @@ impl QueryScope {
         let catalog = self.catalog.clone();
         self.was_used.store(true, Ordering::Relaxed);
 
-        Some(Function::new(Field::new(name, planned(&pg_type), true), Volatility::Stable, move |input| {
+        // Others may be computed while the query is planned.
+        let volatility = if interrupts(name) { Volatility::Volatile } else { Volatility::Stable };
+        Some(Function::new(Field::new(name, planned(&pg_type), true), volatility, move |input| {
             let objects = &Objects::new(&catalog);
             let columns = input.arrays.iter().map(Value::from_array).collect::<Result<Vec<_>, _>>()?;
             if columns.iter().flatten().any(|value| value.size_bytes() > ARGUMENT_BYTES_MAX) {
@@ -99,6 +102,7 @@ impl Scope for QueryScope {
     }
 
     fn rewrite(&self, query: &mut Query) -> Result<()> {
+        check_interruptions(query)?;
         let calls =
             dialect::rewrite(query, &|name| Some(self.catalog.view(name).ok()?.schema.clone()), &self.dialect.parameters)?;
         let found = calls

@@ -124,7 +124,7 @@ pub(crate) enum Kind {
         is_vector: bool,
     },
     Record,
-    /// It is always NULL in the catalog.
+    /// It is NULL in the catalog, or a time as text.
     Other,
 }
 

@@ -104,6 +104,7 @@ impl Session<'_> {
         }
 
         let prepared = self.prepared.get(&statement).ok_or_else(|| unknown_statement(&statement))?;
+        self.backend.begin_statement(&prepared.request.sql);
         self.check_not_failed(&prepared.command)?;
 
         let formats = match self.result_columns(&prepared.command, Some(&prepared.description.columns)) {
@@ -141,6 +142,7 @@ impl Session<'_> {
     pub(super) async fn execute(&mut self, execute: Execute) -> Result<()> {
         let name = execute.name.unwrap_or_default();
         let mut portal = self.take_portal(&name)?;
+        self.backend.resume();
         self.check_not_failed(&portal.command)?;
 
         let rows_max = usize::try_from(execute.max_rows).ok().filter(|rows| *rows > 0);

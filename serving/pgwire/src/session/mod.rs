@@ -17,10 +17,10 @@ use tokio::sync::watch;
 
 use self::extended::Prepared;
 use self::portal::Portal;
+use crate::backends::Backend;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::reader::{Reader, within};
-use crate::server::CancelKey;
 use crate::settings::{REPORTED, Settings};
 use crate::sql::command::{Command, Source};
 use crate::sql::parser;
@@ -30,6 +30,7 @@ use crate::wire::{Phase, Wire};
 pub(crate) struct Session<'a> {
     wire: &'a mut Wire,
     reader: Reader,
+    backend: &'a Backend,
     /// The settings at login, which `RESET` returns to.
     initial: Settings,
     /// The values of [`REPORTED`] that the client knows.
@@ -45,11 +46,12 @@ pub(crate) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub fn new(wire: &'a mut Wire, reader: Reader) -> Self {
+    pub fn new(wire: &'a mut Wire, reader: Reader, backend: &'a Backend) -> Self {
         Self {
             wire,
             initial: reader.catalog.settings.clone(),
             reader,
+            backend,
             reported: Default::default(),
             has_set: true,
             status: TransactionStatus::Idle,
@@ -61,9 +63,10 @@ impl<'a> Session<'a> {
     }
 
     /// Serves the client until it leaves, or until a fatal error.
-    pub async fn run(mut self, (process_id, secret): CancelKey, mut cancels: watch::Receiver<()>) -> Result<()> {
-        self.reader.catalog.process_id = process_id;
-        self.wire.send(BackendKeyData::new(process_id, SecretKey::I32(secret)))?;
+    pub async fn run(mut self) -> Result<()> {
+        let mut cancels = self.backend.cancels.subscribe();
+        self.reader.catalog.process_id = self.backend.process_id;
+        self.wire.send(BackendKeyData::new(self.backend.process_id, SecretKey::I32(self.backend.secret)))?;
 
         loop {
             self.ready().await?;
@@ -119,6 +122,7 @@ impl<'a> Session<'a> {
     }
 
     async fn simple_query(&mut self, sql: &str) -> Result<()> {
+        self.backend.begin_statement(sql);
         for command in parser::parse(sql)? {
             let command = command?;
             self.wire.make_room().await?;
@@ -183,6 +187,11 @@ impl<'a> Session<'a> {
                 self.wire.send(ParameterStatus::new(name.to_owned(), known.insert(value.to_owned()).clone()))?;
             }
         }
+
+        if self.has_set {
+            self.backend.set_application(self.settings().get("application_name"));
+        }
+        self.backend.become_idle(self.status);
 
         self.has_set &= self.status != TransactionStatus::Idle;
         self.wire.send(ReadyForQuery::new(self.status))?;

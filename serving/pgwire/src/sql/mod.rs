@@ -2,4 +2,5 @@
 
 pub(crate) mod command;
 pub(crate) mod parser;
+pub(crate) mod question_marks;
 pub(crate) mod tokens;

@@ -108,7 +108,7 @@ fn text(array: &ArrayRef, pg_type: &Type, style: Style) -> Writer {
                 bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]).map(|digit| b"0123456789abcdef"[usize::from(digit)]),
             );
         }),
-        Type::JSON => documents(array),
+        Type::JSON | Type::JSONB => documents(array, &[]),
         _ => texts(array),
     }
 }
@@ -135,8 +135,8 @@ fn binary(array: &ArrayRef, pg_type: &Type) -> Writer {
         Type::INT2_VECTOR => strings(array, |text, out| binary_vector(text, &Type::INT2, out)),
         Type::OID_VECTOR => strings(array, |text, out| binary_vector(text, &Type::OID, out)),
         // After the format's version.
-        Type::JSONB => strings(array, |text, out| out.extend([1].iter().chain(text.as_bytes()))),
-        Type::JSON => documents(array),
+        Type::JSONB => documents(array, &[1]),
+        Type::JSON => documents(array, &[]),
         _ => texts(array),
     }
 }
@@ -178,12 +178,13 @@ fn texts(array: &ArrayRef) -> Writer {
     })
 }
 
-fn documents(array: &ArrayRef) -> Writer {
+fn documents(array: &ArrayRef, prefix: &'static [u8]) -> Writer {
     let values = array.as_string_view().clone();
     let mut text = String::new();
     Box::new(move |row, out| {
         text.clear();
         cells::write_document(values.value(row), &mut text);
+        out.extend(prefix);
         out.write_all(text.as_bytes())
     })
 }

@@ -39,7 +39,7 @@ pub(crate) static TYPES: [TypeInfo; 31] = [
     info(Type::TIMESTAMP, Type::TIMESTAMP_ARRAY, "timestamp without time zone", 8, "D"),
     info(Type::TIMESTAMPTZ, Type::TIMESTAMPTZ_ARRAY, "timestamp with time zone", 8, "D"),
     info(Type::INTERVAL, Type::INTERVAL_ARRAY, "interval", 16, "T"),
-    // No column of a view has these.
+    // Of these, a column of a view can only have `jsonb`.
     info(Type::VARCHAR, Type::VARCHAR_ARRAY, "character varying", -1, "S"),
     info(Type::BPCHAR, Type::BPCHAR_ARRAY, "character", -1, "S"),
     info(Type::NAME, Type::NAME_ARRAY, "name", 64, "S"),
@@ -89,21 +89,24 @@ pub(crate) fn named(written: &str) -> Option<Type> {
 /// A column of this type. One that its Arrow type doesn't imply is marked with its OID.
 pub(crate) fn field(name: &str, pg_type: &Type) -> Field {
     let field = Field::new(name, storage(pg_type), true);
-    match *pg_type {
-        _ if of_field(&field) == *pg_type => field,
-        Type::JSON => field.with_metadata([(TYPE_METADATA.to_owned(), JSON.to_owned())].into()),
-        _ => field.with_metadata([(TYPE_METADATA.to_owned(), pg_type.oid().to_string())].into()),
+    if of_field(&field) == *pg_type {
+        return field;
     }
+    field.with_metadata([(TYPE_METADATA.to_owned(), pg_type.oid().to_string())].into())
+}
+
+/// The type that [`field`] has marked a column with.
+pub(crate) fn marked(field: &Field) -> Option<Type> {
+    Type::from_oid(field.metadata().get(TYPE_METADATA)?.parse().ok()?)
 }
 
 pub(crate) fn of_field(field: &Field) -> Type {
-    let marked = field.metadata().get(TYPE_METADATA).and_then(|oid| Type::from_oid(oid.parse().ok()?));
     let fits = |marked: &Type| match field.data_type() {
         DataType::List(item) => element(marked).is_some_and(|element| storage(element) == *item.data_type()),
         other => storage(marked) == *other,
     };
-    match marked.filter(fits).unwrap_or_else(|| of_data_type(field.data_type())) {
-        Type::TEXT if is_json(field) || field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) => Type::JSON,
+    match marked(field).filter(fits).unwrap_or_else(|| of_data_type(field.data_type())) {
+        Type::TEXT if is_json(field) || field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) => Type::JSONB,
         other => other,
     }
 }

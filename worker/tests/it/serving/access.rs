@@ -209,6 +209,22 @@ fn roles() -> Value {
     ])
 }
 
+/// The writer may monitor the job, and the reader may not. Neither can interrupt the other.
+fn check_connections_of_roles(job: &Deployed, reader: &mut Client, writer: &mut Client) {
+    let mut other = job.connect(READER).unwrap();
+    let pid = other.query("SELECT pg_backend_pid() WHERE 'secret' <> ''").unwrap().remove(0);
+    let statement = format!("SELECT query FROM pg_stat_activity WHERE pid = {pid}");
+    assert_eq!(reader.query(&statement).unwrap(), ["SELECT pg_backend_pid() WHERE 'secret' <> ''"]);
+    assert_eq!(writer.query(&statement).unwrap(), ["SELECT pg_backend_pid() WHERE ? <> ?"]);
+    assert_eq!(reader.query("SELECT DISTINCT usename FROM pg_stat_activity").unwrap(), [READER.0]);
+
+    let interrupt = format!("SELECT pg_cancel_backend({pid}), pg_terminate_backend({pid})");
+    assert_eq!(writer.query(&interrupt).unwrap(), ["f|f"]);
+    other.query("SELECT 1").unwrap();
+    assert_eq!(reader.query(&interrupt).unwrap(), ["t|t"]);
+    until("the terminated connection to close", || other.query("SELECT 1").err().ok_or(()));
+}
+
 #[test]
 fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     let mut job = Deployed::start(Pods::new(1), &format!("{SHOP}{ENDLESS}"));
@@ -229,10 +245,12 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     }
 
     for list in
-        ["relname FROM pg_class WHERE relkind = 'm'", "table_name FROM information_schema.columns", "name FROM tiderace.views"]
+        ["relname FROM pg_class WHERE relkind = 'v'", "table_name FROM information_schema.columns", "name FROM tiderace.views"]
     {
         assert_eq!(reader.query(&format!("SELECT DISTINCT {list}; SHOW TABLES")).unwrap(), ["totals"]);
     }
+
+    check_connections_of_roles(&job, &mut reader, &mut writer);
 
     // A broken certificate neither replaces the good one, nor holds up the roles.
     write(&job.pods, "tls.key", "broken");

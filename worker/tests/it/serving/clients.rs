@@ -73,15 +73,15 @@ fn superset_makes_a_dataset_and_a_chart() {
 fn psql_describes_the_job() {
     let (_folder, job) = start(1);
     let cases = [
-        (r"\d", "public|Kinds|materialized view|tiderace\npublic|items|"),
-        (r"\dm+ public.tot*", "public|totals|materialized view|tiderace|permanent|"),
+        (r"\d", "public|Kinds|view|tiderace\npublic|items|"),
+        (r"\dv+ public.tot*", "public|totals|view|tiderace|permanent|"),
         (r"\dt", ""),
         (r"\df+", "|Result data type|"),
-        (r"\dp", "public|items|materialized view|"),
+        (r"\dp", "public|items|view|"),
         (r"\du", "Role name|"),
-        (r"\d+ items", "\"items_pkey\" PRIMARY KEY, btree (id)\n    \"items_by_name\" btree (name, price)"),
+        (r"\d+ items", "price|numeric(10,2)|"),
         (r"\d items_by_name", "name|text|yes|name\nprice|numeric(10,2)|"),
-        (r"\d Kinds", "document|json|"),
+        (r"\d Kinds", "document|jsonb|"),
         (r"\di", "public|items_by_name|index|tiderace|items\n"),
         (r"\l", "job|tiderace|UTF8|"),
         (r"\dn", "public|tiderace\n(1 row)"),

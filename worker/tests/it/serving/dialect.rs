@@ -44,6 +44,10 @@ fn values_and_names_are_those_of_postgresql() {
         ("'at ' || seen", "at 2026-06-01 12:00:00+02", "?column?"),
         ("tags::text", r#"{a,"b c"}"#, "tags"),
         ("seen AT TIME ZONE '+02'", "2026-06-01 08:00:00", "timezone"),
+        ("pg_catalog.timezone('+02', seen)", "2026-06-01 08:00:00", "timezone"),
+        ("age(current_date - 3)", "3 days", "age"),
+        ("tags[2] LIKE ANY (SELECT '_ c' FROM accounts)", "t", "?column?"),
+        ("coalesce(nullif(tags, tags), '{x}')", "{x}", "coalesce"),
         ("doc", r#""12""#, "doc"),
         ("count(*)::int", "1", "count"),
         ("EXISTS (SELECT 1 FROM accounts)", "t", "exists"),
@@ -78,6 +82,8 @@ fn values_and_names_are_those_of_postgresql() {
     assert_eq!(first_column(&job, "SELECT row_number() OVER () AS place FROM accounts"), ("place".to_owned(), 20));
     assert!(format!("{:?}", job.query("SELECT '23:59:59.6'::time(0)").unwrap_err()).contains("24:00:00"));
     assert_eq!(job.query("SELECT TRY_CAST('23:59:59.6' AS time(0)) IS NULL"), Ok(vec!["t".to_owned()]));
+    let documents = ["doc", "doc -> 0", "doc::json", "to_json(doc)"];
+    assert_eq!(documents.map(|value| first_column(&job, &format!("SELECT {value} FROM accounts")).1), [3802, 3802, 114, 114]);
     assert_eq!(first_column(&job, "SELECT doc::text FROM accounts").1, 25);
     assert_eq!(first_column(&job, "SELECT * FROM (SELECT count(*) FROM accounts) c").0, "count");
     assert!(job.query("SELECT 'a' || chr(0)").is_err());
@@ -112,6 +118,8 @@ fn heavy_queries_end_and_leave_the_job_to_others() {
         "SELECT btrim(repeat('é', 200000), repeat('x', 200000) || 'é')",
         "SELECT trim(LEADING repeat('x', 200000) || 'é' FROM repeat('é', 200000))",
         "SELECT repeat('ab', 500000) ~ '(a|b)*a(a|b){2000}c'",
+        "SELECT repeat('ab', 500000) ~ ANY (ARRAY['(a|b)*a(a|b){2000}c'])",
+        "SELECT substring(repeat('ab', 500000) FROM '(a|b)*a(a|b){2000}c')",
         "SELECT regexp_like(repeat('ab', 500000), '(a|b)*a(a|b){2000}c')",
         "SELECT regexp_replace(repeat('ab', 500000), '(a|b)*a(a|b){2000}c', '')",
         "SELECT regexp_replace(repeat('ab', 500000), '(?=.*c)', '')",

@@ -29,6 +29,7 @@ use self::binder::{Binder, Relation};
 pub(crate) use self::state::Assignment;
 use self::state::State;
 use super::Catalog;
+use super::connections::check_interruptions;
 use super::value::{Kind, Value};
 use crate::error::{Error, Result};
 use crate::values::types;
@@ -57,7 +58,9 @@ impl Interpreted {
         let query =
             parser.and_then(|mut parser| parser.parse_query().and_then(|query| parser.expect_token(&Token::EOF).map(|_| query)));
         let mut binder = Binder::new(declared.iter().map(|known| known.as_ref().map(types::of_data_type)).collect());
-        let relation = binder.query(&*query.map_err(|error| Error::new(Code::Syntax, error.to_string()))?)?;
+        let query = query.map_err(|error| Error::new(Code::Syntax, error.to_string()))?;
+        check_interruptions(&query)?;
+        let relation = binder.query(&query)?;
         Ok(Self { binder, relation })
     }
 

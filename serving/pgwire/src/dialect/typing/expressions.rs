@@ -80,7 +80,7 @@ impl Typing<'_> {
             }
             Expr::BinaryExpr(BinaryExpr { left, op: StringConcat, right }) => {
                 match (kinds[0].min(kinds[1]), kinds[0].max(kinds[1])) {
-                    (_, Kind::Jsonb) | (Kind::Document | Kind::Json, Kind::Json) => {
+                    (_, Kind::Jsonb) | (Kind::Document | Kind::Json | Kind::Stored, Kind::Json | Kind::Stored) => {
                         return Ok((self.dialect.call("json_merge", vec![take(left), take(right)]), Kind::Jsonb));
                     }
                     _ => Kind::Other,
@@ -212,7 +212,7 @@ impl Typing<'_> {
             }
             (name, _) => match call.func.inner().downcast_ref::<Function>() {
                 Some(_) if is_among(OF_FIRST, name) => {
-                    if first == Kind::Jsonb {
+                    if matches!(first, Kind::Stored | Kind::Jsonb) {
                         first
                     } else {
                         Kind::Json

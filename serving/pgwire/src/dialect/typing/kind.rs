@@ -15,6 +15,8 @@ pub(super) enum Kind {
     /// A literal that is a JSON array or object.
     Document,
     Json,
+    /// A view's JSON. It is sent as `jsonb`, but keeps its text as `json` does.
+    Stored,
     /// A literal that is no JSON.
     Word,
     Jsonb,
@@ -29,7 +31,10 @@ impl Kind {
     pub fn of(field: &Field) -> Self {
         match field.data_type() {
             DataType::List(item) if item.data_type().is_nested() => Self::Other,
-            DataType::List(_) | DataType::Utf8View | DataType::Utf8 => Self::of_type(&types::of_field(field)),
+            DataType::List(_) | DataType::Utf8View | DataType::Utf8 => match Self::of_type(&types::of_field(field)) {
+                Self::Jsonb if types::marked(field).is_none() => Self::Stored,
+                other => other,
+            },
             _ => Self::Other,
         }
     }
@@ -57,7 +62,7 @@ impl Kind {
     }
 
     pub fn is_json(self) -> bool {
-        matches!(self, Self::Json | Self::Jsonb)
+        matches!(self, Self::Json | Self::Stored | Self::Jsonb)
     }
 
     pub fn is_open(self) -> bool {
@@ -93,7 +98,7 @@ impl Kind {
     pub fn pg_type(self, data_type: &DataType) -> Type {
         let (scalar, array) = match self {
             Self::Json => (Type::JSON, Type::JSON_ARRAY),
-            Self::Jsonb => (Type::JSONB, Type::JSONB_ARRAY),
+            Self::Stored | Self::Jsonb => (Type::JSONB, Type::JSONB_ARRAY),
             Self::Uuid => (Type::UUID, Type::UUID_ARRAY),
             _ => return types::of_data_type(data_type),
         };
