@@ -47,6 +47,19 @@ class Checks(unittest.TestCase):
         self.assertEqual(self.rows("SELECT 1 FROM kinds WHERE birthday >= $1", datetime.fromisoformat("2024-02-29T10")), [])
         self.assertEqual(self.rows("SELECT id FROM items WHERE id = ANY($1) AND name <> $2", [1, 2], "item 1"), [(2,)])
 
+    def test_question_marks_are_parameters(self):
+        self.assertEqual(self.rows("SELECT id FROM items WHERE id>=? AND name LIKE ?||'%' ORDER BY 1 LIMIT ?", 3, "item 2", 1), [(20,)])
+        self.assertEqual(self.rows("SELECT jsonb_build_object('?', tiny) ? ? FROM kinds", "?"), [(True,)])
+
+    def test_times_are_declared_in_the_unit_that_jdbc_sends(self):
+        for parameter, unit in [("?", "ms"), ("$1", "us")]:
+            self.assertEqual(self.cursor.adbc_prepare(f"SELECT 1 FROM kinds WHERE clock = {parameter}").types, [pyarrow.timestamp(unit)])
+        clock = pyarrow.array([datetime.fromisoformat("2024-02-29T12:00:00.5")], pyarrow.timestamp("ms"))
+        self.assertEqual(self.cursor.execute("SELECT 1 FROM kinds WHERE clock = ?", pyarrow.record_batch([clock], ["0"])).fetchall(), [(1,)])
+
+    def test_the_server_describes_itself(self):
+        self.assertEqual(self.connection.adbc_get_info()["vendor_name"], "Tiderace")
+
     def test_listings(self):
         [catalog] = self.connection.adbc_get_objects().read_all().to_pylist()
         tables = catalog["catalog_db_schemas"][0]["db_schema_tables"]

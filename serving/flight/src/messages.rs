@@ -107,6 +107,13 @@ pub(crate) struct Listing {
     pub includes_schema: bool,
 }
 
+/// `CommandGetSqlInfo`.
+#[derive(Clone, Message)]
+pub(crate) struct Numbers {
+    #[prost(uint32, repeated, tag = "1")]
+    pub values: Vec<u32>,
+}
+
 pub(crate) fn wrap(message: &impl Message) -> Single {
     Single { value: message.encode_to_vec().into() }
 }

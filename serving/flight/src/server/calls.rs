@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use axum::http::{Request, Response, header};
 use bytes::Bytes;
 use datafusion::common::ScalarValue;
@@ -18,11 +18,11 @@ use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody};
 use tonic_prost::ProstCodec;
 
-use super::{listings, results};
+use super::{listings, results, sql_info};
 use crate::errors::status;
 use crate::ipc;
 use crate::messages::{
-    Data, Descriptor, FOLLOW, Follow, Info, Prepared, SERVICE, SQL, Single, Statement, Typed, decode, malformed, wrap,
+    Data, Descriptor, FOLLOW, Follow, Info, Numbers, Prepared, SERVICE, SQL, Single, Statement, Typed, decode, malformed, wrap,
 };
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -101,6 +101,7 @@ fn command(client: &Client, bytes: Bytes) -> Result<Command> {
                 Diagnostic::new(Code::ReadOnly, "clients can only read").hint("to add rows, send them to a webhook table")
             );
         }
+        "CommandGetSqlInfo" => Command::Listing(sql_info::list(&decode::<Numbers>(value)?.values).map_err(Diagnostic::internal)?),
         FOLLOW => Command::Follow(serde_json::from_slice(&value).map_err(malformed)?),
         other => Command::Listing(listings::list(client, other, value)?),
     })
@@ -118,12 +119,26 @@ async fn describe(client: &Client, descriptor: &Descriptor) -> Result<Bytes> {
 }
 
 async fn prepare(client: &Client, statement: Statement) -> Result<Typed> {
-    let (schema, types) = client.describe(&statement.sql, &[]).await?;
+    let (schema, mut types) = client.describe(&statement.sql, &[]).await?;
+    // Its parameters are question marks.
+    if !statement.sql.contains("$1") {
+        types = types.into_iter().map(in_milliseconds).collect();
+    }
+
     let fields =
         Vec::from_iter((1..).zip(types).map(|(number, data_type)| Arc::new(Field::new(format!("${number}"), data_type, true))));
     let [schema, parameter_schema] = [&schema.fields()[..], &fields].map(|fields| ipc::schema_bytes(&ipc::portable(fields)));
     let prepared = Prepared { handle: Some(statement), schema: schema?, parameter_schema: parameter_schema? };
     Ok(Typed { kind: format!("{SQL}ActionCreatePreparedStatementResult"), value: wrap(&prepared).value })
+}
+
+/// The JDBC driver sends milliseconds, whatever unit a parameter is declared with. Other clients declare their own types.
+fn in_milliseconds(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Millisecond, zone),
+        DataType::Time64(_) => DataType::Time32(TimeUnit::Millisecond),
+        other => other,
+    }
 }
 
 /// Returns the statement's new handle.

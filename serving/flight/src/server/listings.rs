@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BinaryArray, Int32Array, RecordBatch, StringArray};
 use arrow::compute::like;
+use arrow::datatypes::{DataType, Field, Schema};
 use bytes::Bytes;
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_pgwire::Client;
@@ -80,7 +81,22 @@ pub(super) fn list(client: &Client, command: &str, request: Bytes) -> Result<Rec
             columns.push(("key_sequence", Arc::new(Int32Array::from_iter_values(1..=rows as i32)), false));
             columns
         }
+        "CommandGetImportedKeys" | "CommandGetExportedKeys" | "CommandGetCrossReference" => return Ok(no_foreign_keys()),
         other => return Err(unsupported(other)),
     };
     RecordBatch::try_from_iter_with_nullable(columns).map_err(Diagnostic::internal)
+}
+
+fn no_foreign_keys() -> RecordBatch {
+    let mut fields = Vec::new();
+    for side in ["pk", "fk"] {
+        for (name, is_nullable) in [("catalog", true), ("db_schema", true), ("table", false), ("column", false)] {
+            fields.push(Field::new(format!("{side}_{name}_name"), DataType::Utf8, is_nullable));
+        }
+    }
+
+    fields.push(Field::new("key_sequence", DataType::Int32, false));
+    fields.extend(["fk_key_name", "pk_key_name"].map(|name| Field::new(name, DataType::Utf8, true)));
+    fields.extend(["update_rule", "delete_rule"].map(|name| Field::new(name, DataType::UInt8, false)));
+    RecordBatch::new_empty(Arc::new(Schema::new(fields)))
 }

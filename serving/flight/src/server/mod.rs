@@ -3,6 +3,7 @@
 mod calls;
 mod listings;
 mod results;
+mod sql_info;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
