@@ -47,6 +47,8 @@ public class JdbcChecks {
     expect("information_schema pg_catalog public", rows(metadata.getSchemas(), "TABLE_SCHEM"));
     expect("Kinds items totals",
         rows(metadata.getTables("job", "public", "%", new String[] {"TABLE", "VIEW"}), "TABLE_NAME"));
+    expect("Kinds items totals",
+        rows(metadata.getTables("job", "public", "%", new String[] {"MATERIALIZED VIEW"}), "TABLE_NAME"));
     expect("id|int8|0 name|text|0 price|numeric|2",
         rows(metadata.getColumns(null, null, "items", "%"), "COLUMN_NAME", "TYPE_NAME", "DECIMAL_DIGITS"));
     expect("id|1", rows(metadata.getPrimaryKeys(null, null, "items"), "COLUMN_NAME", "KEY_SEQ"));

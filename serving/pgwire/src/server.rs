@@ -119,7 +119,7 @@ impl Server {
             login,
             process_id: 0,
             transaction_id: self.backends.new_transaction_id(),
-            reads_matviews: false,
+            lists_matviews: false,
             activities: self.activities.clone(),
             backends: self.backends.clone(),
         };

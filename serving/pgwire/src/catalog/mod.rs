@@ -41,15 +41,19 @@ pub(crate) struct Catalog {
     pub settings: Settings,
     pub process_id: i32,
     pub transaction_id: i64,
-    /// Whether the current query names `pg_matviews`.
-    pub reads_matviews: bool,
+    /// Whether the current query lists materialized views: it names `pg_matviews`, or asks for their kind and not for that of
+    /// ordinary views. One that reads their columns doesn't count, as tools add those to the ones in `information_schema`.
+    pub lists_matviews: bool,
     pub activities: Activities,
     pub backends: Arc<Backends>,
 }
 
 impl Catalog {
     pub fn for_query(&self, query: &Query) -> Self {
-        Self { reads_matviews: query.words.iter().any(|word| word == "pg_matviews"), ..self.clone() }
+        let names = |name: &str| query.words.iter().any(|word| word == name);
+        let asks_for_kind = query.letters.contains(&'m') && !query.letters.contains(&'v') && !names("pg_attribute");
+        let is_allowed = self.settings.get("tiderace.pg_matviews") == "on";
+        Self { lists_matviews: is_allowed && (names("pg_matviews") || asks_for_kind), ..self.clone() }
     }
 
     pub fn views(&self) -> impl Iterator<Item = &ViewInfo> {

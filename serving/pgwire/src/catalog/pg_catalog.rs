@@ -1,7 +1,7 @@
 //! The rows of `pg_catalog`. The tables that aren't named here are empty, as a job has no such objects.
 //!
 //! A view is an ordinary one here, as in `information_schema`: tools add the columns of materialized views to those that they find
-//! there. Only `pg_matviews` calls it materialized.
+//! there. Only a query that lists materialized views finds it as one.
 
 use pgwire::api::Type;
 
@@ -21,20 +21,19 @@ const UTF8: i64 = 6;
 pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
     let catalog = &objects.catalog;
     let role = objects.catalog.login.role();
-    let lists_matviews = catalog.settings.get("tiderace.pg_matviews") == "on";
     match table {
         "pg_am" => vec![cells! {"oid": BTREE, "amname": "btree", "amtype": "i"}],
         "pg_attribute" => objects.relations.iter().flat_map(Relation::attributes).map(attribute).collect(),
-        "pg_class" => objects.relations.iter().map(class).collect(),
+        "pg_class" => objects.relations.iter().map(|relation| class(relation, catalog.lists_matviews)).collect(),
         "pg_constraint" => objects.indexes().filter(|index| index.kind == Kind::Key).map(constraint).collect(),
         "pg_database" => vec![cells! {
             "oid": DATABASE, "datname": &*catalog.run.name, "datdba": OWNER, "encoding": UTF8, "dattablespace": TABLESPACE,
             "datallowconn": true, "datconnlimit": -1, "datlocprovider": "c", "datcollate datctype": "C",
         }],
         "pg_index" | "pg_indexes" | "pg_stat_user_indexes" => objects.indexes().map(index).collect(),
-        "pg_matviews" if !lists_matviews => Vec::new(),
+        "pg_matviews" if !catalog.lists_matviews => Vec::new(),
         // A query that adds up both lists must find each view once.
-        "pg_views" if lists_matviews && catalog.reads_matviews => Vec::new(),
+        "pg_views" if catalog.lists_matviews => Vec::new(),
         "pg_matviews" | "pg_views" | "pg_stat_all_tables" | "pg_stat_user_tables" | "pg_statio_all_tables" | "pg_statio_user_tables" => {
             Vec::from_iter(objects.views().map(|view| cells! {
                 "relid": view.oid, "schemaname": "public", "matviewname viewname relname": &*view.name, "matviewowner viewowner": role,
@@ -62,8 +61,9 @@ pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
     }
 }
 
-fn class(relation: &Relation) -> Cells {
-    let (kind, method) = if relation.is_view() { ("v", 0) } else { ("i", BTREE) };
+fn class(relation: &Relation, is_materialized: bool) -> Cells {
+    let view_kind = if is_materialized { "m" } else { "v" };
+    let (kind, method) = if relation.is_view() { (view_kind, 0) } else { ("i", BTREE) };
     cells! {
         "oid": relation.oid, "relname": &*relation.name, "relnamespace": PUBLIC, "relowner": OWNER, "relkind": kind, "relam": method,
         "reltuples": relation.rows, "relnatts": relation.columns.len() as i64, "relhasindex": relation.has_index,

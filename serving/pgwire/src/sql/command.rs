@@ -37,6 +37,8 @@ pub(crate) struct Query {
     pub position: Option<usize>,
     /// Its keywords and names, each once.
     pub words: Vec<String>,
+    /// Its literals of one letter, such as the kinds of relations that it asks for. Labels of a `CASE` don't count.
+    pub letters: Vec<char>,
     /// A variant of it in which the listed array parameters are single values.
     pub scalar_variant: Option<(String, Vec<usize>)>,
     pub explain: Option<Explain>,

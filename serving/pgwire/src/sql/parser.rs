@@ -404,7 +404,13 @@ fn query(written: &[Token<'_>]) -> Result<Query> {
     tokens::check_depth(written)?;
     let words = BTreeSet::from_iter(written.iter().filter(|token| token.is_name()).map(Token::value)).into_iter().collect();
     let position = written.first().map(|token| token.position);
-    Ok(Query { sql: tokens::text(written), position, words, scalar_variant: with_scalar_parameters(written), ..Query::default() })
+    let letter = |pair: &[Token<'_>]| match pair[1].text.as_bytes() {
+        [b'\'', letter, b'\''] if !pair[0].is("when") => Some(char::from(*letter)),
+        _ => None,
+    };
+    let letters = written.windows(2).filter_map(letter).collect();
+    let scalar_variant = with_scalar_parameters(written);
+    Ok(Query { sql: tokens::text(written), position, words, letters, scalar_variant, ..Query::default() })
 }
 
 fn select_all(from: &[Token<'_>]) -> Result<Source> {

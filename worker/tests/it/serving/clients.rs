@@ -75,6 +75,7 @@ fn psql_describes_the_job() {
     let cases = [
         (r"\d", "public|Kinds|view|tiderace\npublic|items|"),
         (r"\dv+ public.tot*", "public|totals|view|tiderace|permanent|"),
+        (r"\dm+ public.tot*", "public|totals|materialized view|tiderace|permanent|"),
         (r"\dt", ""),
         (r"\df+", "|Result data type|"),
         (r"\dp", "public|items|view|"),
