@@ -290,16 +290,16 @@ fn a_record_in_the_outbox_that_has_become_too_large_follows_on_error() {
     }
     broker.send("grown", ["x".repeat(5000), "small".to_owned()].map(|value| (0, "NULL", value)));
 
+    let policy = "'on_error' = 'dead_letter(letters)'";
     let sql = |more: &[&str]| {
         broker.table("t (s STRING)", "grown", &[EARLIEST, "'format' = 'raw'"])
             + &broker.table("letters (raw STRING)", "grown-letters", &["'format' = 'raw'"])
-            + &broker.table("o (s STRING)", "grown-out", &[&[ONCE, "'format' = 'raw'"], more].concat())
+            + &broker.table("o (s STRING)", "grown-out", &[&[ONCE, "'format' = 'raw'", policy], more].concat())
             + "INSERT INTO o SELECT s FROM t;"
     };
     drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
 
-    let options = ["'properties.max.request.size' = '2000'", "'on_error' = 'dead_letter(letters)'"];
-    let _running = revision(&sql(&options), directory.path(), 1);
+    let _running = revision(&sql(&["'properties.max.request.size' = '2000'"]), directory.path(), 1);
     until(|| broker.values("grown-letters", 1) == ["x".repeat(5000)]);
     assert_eq!(broker.values("grown-out", 1), ["small"]);
 }
