@@ -4,7 +4,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `s3`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
+//! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `refusals`, `refused_files`, `s3`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
 //! | `connection` | what the clients of servers share: waits, retries, sockets and the reader of a capture |
 //! | `infer` | reads files and tables to find their columns |
 //! | `legacy` | adapts connectors that were written for earlier releases |
