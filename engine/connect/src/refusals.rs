@@ -12,7 +12,7 @@ use tiderace_base::sync::lock;
 
 use crate::connect::table_options::ON_ERROR;
 use crate::connect::{JobRun, Options, Rejected, SinkCapabilities, refused_files};
-use crate::error::{Code, Diagnostic, Result};
+use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 
 /// Ends the hint of an error for a refused row.
 pub const HINT: &str = "to go on without such rows, set 'on_error' = 'dead_letter(<table>)' or 'skip' on the sink's table";
@@ -52,24 +52,31 @@ impl Policy {
 }
 
 /// Sends the rows `0..count`, and halves what is refused. `send` returns the reason of a refusal, and must then have changed nothing.
-/// Returns the rows that were refused by themselves, in order.
-pub fn sift<R, E>(count: usize, mut send: impl FnMut(Range<usize>) -> Result<Option<R>, E>) -> Result<Vec<(usize, R)>, E> {
-    let mut refused = Vec::new();
-    let mut unsent = Vec::new();
-    unsent.push(0..count);
+/// Yields the rows that are refused by themselves, in order, and sends nothing further than it is asked for.
+pub fn sift<R, E>(
+    count: usize,
+    mut send: impl FnMut(Range<usize>) -> Result<Option<R>, E>,
+) -> impl Iterator<Item = Result<(usize, R), E>> {
+    let mut unsent = Vec::from_iter((count > 0).then_some(0..count));
 
-    while let Some(rows) = unsent.pop() {
-        let Some(reason) = send(rows.clone())? else { continue };
-        if rows.len() <= 1 {
-            refused.push((rows.start, reason));
-            continue;
+    std::iter::from_fn(move || {
+        loop {
+            let rows = unsent.pop()?;
+            match send(rows.clone()) {
+                Ok(None) => {}
+                Ok(Some(reason)) if rows.len() == 1 => return Some(Ok((rows.start, reason))),
+                Ok(Some(_)) => {
+                    let middle = rows.start.midpoint(rows.end);
+                    unsent.push(middle..rows.end);
+                    unsent.push(rows.start..middle);
+                }
+                Err(fault) => {
+                    unsent.clear();
+                    return Some(Err(fault));
+                }
+            }
         }
-        let middle = rows.start.midpoint(rows.end);
-        unsent.push(middle..rows.end);
-        unsent.push(rows.start..middle);
-    }
-
-    Ok(refused)
+    })
 }
 
 /// The rows that a target has refused in one unit, such as a transaction.
@@ -130,18 +137,17 @@ impl Refused {
 }
 
 /// A sink table's policy, and its count of refused rows.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Refusals {
     pub policy: Policy,
     count: AtomicU64,
-    /// Set if the run passes dead letters on.
     run: Mutex<Option<JobRun>>,
 }
 
 impl Refusals {
     #[must_use]
     pub fn new(policy: Policy) -> Self {
-        Self { policy, count: AtomicU64::new(0), run: Mutex::default() }
+        Self { policy, ..Self::default() }
     }
 
     pub fn declare(&self, capabilities: &mut SinkCapabilities<'_>) {
@@ -150,7 +156,14 @@ impl Refusals {
     }
 
     pub fn begin(&self, run: &JobRun) {
-        *lock(&self.run) = run.takes_refused_rows().then(|| run.without_sinks());
+        *lock(&self.run) = Some(run.without_sinks());
+    }
+
+    /// Names the row of an error that has `words`. The error itself goes to logs, so only a terminal shows the row.
+    pub fn note_cause(&self, words: &str, row: Rejected) {
+        if let Some(run) = &*lock(&self.run) {
+            run.note_cause(RefusedRecord::of_output(words, row));
+        }
     }
 
     /// Makes the dead letters of a unit durable. Call it before the unit can count as sent. `unit` must be the same when a commit is
@@ -160,7 +173,7 @@ impl Refusals {
             return Ok(());
         }
 
-        let run = lock(&self.run).clone();
+        let run = lock(&self.run).clone().filter(JobRun::takes_refused_rows);
         let Some((run, checkpoints)) = run.as_ref().and_then(|run| Some((run, run.checkpoints.as_ref()?))) else {
             let hint =
                 "correct the target: this commit can't produce dead letters, as it is outside a run or has dead letters itself";
@@ -207,6 +220,7 @@ mod tests {
                     accepted.extend(rows.filter(|_| reason.is_none()));
                     Ok(reason)
                 });
+                let refused = Result::from_iter(refused);
 
                 assert_eq!(refused, Ok(Vec::from_iter((0..count).filter(is_bad).map(|row| (row, row)))));
                 assert_eq!(accepted, Vec::from_iter((0..count).filter(|row| !is_bad(row))));
@@ -217,6 +231,6 @@ mod tests {
     #[test]
     fn an_outage_ends_the_halving() {
         let outcome = sift(8, |rows| if rows.len() > 2 { Ok(Some("refused")) } else { Err("down") });
-        assert_eq!(outcome, Err("down"));
+        assert_eq!(Vec::from_iter(outcome), [Err("down")]);
     }
 }

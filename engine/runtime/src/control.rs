@@ -41,7 +41,7 @@ pub struct Control {
     stopped: AtomicBool,
     aborted: AtomicBool,
     failure: Mutex<Option<Diagnostic>>,
-    /// The record that caused the first failure.
+    /// The record that caused the first failure, or that a sink is about to fail on.
     refused: Mutex<Option<RefusedRecord>>,
     placement: Placement,
     /// By local core, like `snapshots`.
@@ -130,8 +130,9 @@ impl Control {
     pub fn fail_by(&self, failure: Diagnostic, record: Option<RefusedRecord>) {
         let mut first = lock(&self.failure);
         if first.is_none() {
+            let mut refused = lock(&self.refused);
+            *refused = record.or_else(|| refused.take().filter(|noted| noted.explains(&failure)));
             *first = Some(failure);
-            *lock(&self.refused) = record;
         }
         drop(first);
         self.abort();
@@ -139,7 +140,7 @@ impl Control {
 
     /// The record that caused the first failure, if any.
     pub fn refused(&self) -> Option<RefusedRecord> {
-        lock(&self.refused).clone()
+        lock(&self.failure).as_ref().and_then(|_| lock(&self.refused).clone())
     }
 
     /// The first failure.
@@ -310,6 +311,13 @@ impl RunFlags for Control {
 
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
+    }
+
+    fn note_cause(&self, row: RefusedRecord) {
+        let first = lock(&self.failure);
+        if first.is_none() {
+            *lock(&self.refused) = Some(row);
+        }
     }
 }
 

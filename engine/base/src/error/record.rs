@@ -75,6 +75,20 @@ impl RefusedRecord {
         Self { without_values: without_text.to_owned(), with_values: format!("{without_text}: {text}"), text: String::new() }
     }
 
+    /// A row that a target has refused, for an error that has `words`. A terminal shows the row's own message in their place.
+    #[doc(hidden)]
+    pub fn of_output(words: &str, mut row: Rejected) -> Self {
+        row.raw.truncate(row.raw.floor_char_boundary(Rejected::RAW_BYTES_MAX));
+        Self { without_values: words.to_owned(), with_values: with_values(&row.message), text: row.raw }
+    }
+
+    /// Whether `error` is about this record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn explains(&self, error: &Diagnostic) -> bool {
+        error.message.contains(&self.without_values)
+    }
+
     /// Its text as far as it is known, at most [`Rejected::RAW_BYTES_MAX`] bytes. It belongs to the job's user: show it on a terminal, not in a
     /// log.
     #[must_use]

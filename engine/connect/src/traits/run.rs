@@ -9,7 +9,7 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 use crate::connect::{Position, WriteHistory};
-use crate::error::{Diagnostic, Result};
+use crate::error::{Diagnostic, RefusedRecord, Result};
 
 /// Whether a job is ending.
 pub trait RunFlags: fmt::Debug + Send + Sync {
@@ -17,6 +17,10 @@ pub trait RunFlags: fmt::Debug + Send + Sync {
     fn is_aborted(&self) -> bool;
     /// See [`JobRun::is_stopped`].
     fn is_stopped(&self) -> bool;
+
+    /// Names the row that a sink is about to fail on.
+    #[doc(hidden)]
+    fn note_cause(&self, _row: RefusedRecord) {}
 }
 
 /// Copies a worker's checkpoint directory to an object store, or to other workers.
@@ -167,6 +171,13 @@ impl JobRun {
 
     pub(crate) fn takes_refused_rows(&self) -> bool {
         self.takes_refused_rows
+    }
+
+    /// See [`RunFlags::note_cause`].
+    pub(crate) fn note_cause(&self, row: RefusedRecord) {
+        if let Some(flags) = &self.flags {
+            flags.note_cause(row);
+        }
     }
 
     /// The position of a sink table among those with the same target, and their number.

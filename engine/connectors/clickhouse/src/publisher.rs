@@ -220,6 +220,10 @@ impl Publisher {
                 Err(Fault::Failed(error)) if client.settings.refusals.policy.is_lenient() => {
                     sending.send_accepted(error, self.outbox.is_some(), &mut refused)
                 }
+                Err(Fault::Failed(error)) => {
+                    sending.note_cause(&error);
+                    Err(error.into())
+                }
                 sent => sent,
             }
         })?;

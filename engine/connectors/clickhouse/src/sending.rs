@@ -1,6 +1,7 @@
 //! One try to insert a block, and to go on without the rows that the table refuses.
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::Rejected;
 use tiderace_connect::connect::refusals::Refused;
 use tiderace_http::client::{Attempt, Fault};
 
@@ -44,11 +45,27 @@ impl Sending<'_> {
         }
     }
 
+    fn refused_rows(&self, error: Diagnostic, count_max: usize) -> Attempt<Vec<(usize, String)>> {
+        trial::refused_rows(self.client, self.block, error, count_max, |part| self.encode_part(part, Deletes::WithValues))
+    }
+
+    fn rejection(&self, row: usize, why: &str) -> Rejected {
+        let message = format!("ClickHouse has refused a row: {why}");
+        self.block.rejection(&self.client.settings, row, Code::DatabaseRefused, &message)
+    }
+
+    /// Names a row that `error` stops the job for, if the search works.
+    pub(crate) fn note_cause(&self, error: &Diagnostic) {
+        if let Ok([(row, why)]) = self.refused_rows(error.clone(), 1).as_deref() {
+            self.client.settings.refusals.note_cause(&error.message, self.rejection(*row, why));
+        }
+    }
+
     /// After the whole block has failed with `error`. Sets `refused` before it sends any row.
     pub(crate) fn send_accepted(&self, error: Diagnostic, has_checkpoint: bool, refused: &mut Refused) -> Attempt<()> {
         let Self { client, block, .. } = *self;
         let settings = &client.settings;
-        let found = trial::refused_rows(client, block, error, |part| self.encode_part(part, Deletes::WithValues))?;
+        let found = self.refused_rows(error, usize::MAX)?;
 
         *refused = Refused::new(settings.refusals.policy);
         let mut deletes = Vec::new();
@@ -56,8 +73,7 @@ impl Sending<'_> {
             if block.deleted.value(*row) {
                 deletes.push(*row);
             } else {
-                let message = format!("ClickHouse has refused a row: {why}");
-                refused.add(block.rejection(settings, *row, Code::DatabaseRefused, &message))?;
+                refused.add(self.rejection(*row, why))?;
             }
         }
         if has_checkpoint {

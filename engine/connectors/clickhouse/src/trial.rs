@@ -11,12 +11,13 @@ use crate::client::Client;
 
 const TABLE: &str = "tiderace_trial";
 
-/// The rows that are refused by themselves, with the server's words. `encode` makes the insert of some rows. Fails with
-/// `error`, that of the whole block, if there are none.
+/// The first `count_max` rows that are refused by themselves, with the server's words. `encode` makes the insert of some rows. Fails
+/// with `error`, that of the whole block, if there are none.
 pub(crate) fn refused_rows(
     client: &Client,
     block: &Block,
     error: Diagnostic,
+    count_max: usize,
     encode: impl Fn(&Block) -> Result<Insert>,
 ) -> Attempt<Vec<(usize, String)>> {
     let target = client.settings.qualified(&client.settings.table);
@@ -36,7 +37,8 @@ pub(crate) fn refused_rows(
     let refused = sift(block.rows.num_rows(), |rows| {
         let insert = encode(&block.slice(rows.start, rows.len()))?;
         client.try_in_session(&session, &insert.statement(TABLE), insert.data)
-    })?;
+    });
+    let refused = refused.take(count_max).collect::<Attempt<Vec<_>>>()?;
     if refused.is_empty() {
         return Err(error.into());
     }

@@ -255,8 +255,11 @@ impl Coordinator {
     /// Records the run on the volume, and has the sinks fence earlier runs.
     pub(crate) fn begin(&self, state: &State, run: &JobRun) -> Result<()> {
         self.directory.record_run()?;
-        for (_, rows) in &self.refused {
-            rows.resume(self.complete())?;
+        for (name, sink) in &self.publisher.tables.0 {
+            match self.refused_rows(sink) {
+                Some(rows) => rows.resume(self.complete())?,
+                None => refused::keep_undelivered(table_of(name), table_folder(self.directory.path(), name), self.complete())?,
+            }
         }
         self.on_mirror(|mirror| mirror.begin(self.directory.run))?;
         if let Some(revisions) = self.revisions() {

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, TryLockError};
 
 use tiderace_base::sync::lock;
 use tiderace_connect::table_files;
@@ -127,20 +127,24 @@ impl RefusedRows {
         self.settled.load(Ordering::Acquire) >= version
     }
 
-    /// The rows that are ready, for an epoch of checkpoint `version`.
-    pub(crate) fn take(&self, version: u64) -> Vec<Rejected> {
+    /// The rows that are ready, for an epoch of checkpoint `version`. `None` if another thread has the lock, as a core must not wait.
+    pub(crate) fn take(&self, version: u64) -> Option<Vec<Rejected>> {
         if !self.has_ready.load(Ordering::Acquire) {
-            return Vec::new();
+            return Some(Vec::new());
         }
 
-        let files = &mut *lock(&self.files);
+        let files = &mut *match self.files.try_lock() {
+            Ok(files) => files,
+            Err(TryLockError::Poisoned(files)) => files.into_inner(),
+            Err(TryLockError::WouldBlock) => return None,
+        };
         self.has_ready.store(false, Ordering::Release);
         let mut all = Vec::new();
         for (name, rows) in files.ready.drain(..) {
             files.taken.insert(name, version);
             all.extend(rows);
         }
-        all
+        Some(all)
     }
 
     /// Notes what was taken, before this worker reports its part of a checkpoint. Returns whether it has written a file.
@@ -167,6 +171,22 @@ impl RefusedRows {
         };
         done.iter().try_for_each(|name| table_files::remove(&self.folder, name))
     }
+}
+
+/// Begins a run in which a table has no dead-letter table. Letters of an earlier run then stay, until it has one again.
+pub(super) fn keep_undelivered(table: &str, folder: PathBuf, version: u64) -> Result<()> {
+    if refused_files::list(&folder)?.is_empty() {
+        return Ok(());
+    }
+
+    RefusedRows::new(folder.clone()).resume(version)?;
+    if !refused_files::list(&folder)?.is_empty() {
+        tracing::warn!(
+            "rows that the target of {table} has refused wait in {}; they reach a dead-letter table when its 'on_error' names one again",
+            folder.display()
+        );
+    }
+    Ok(())
 }
 
 /// Removes the files whose rows are in checkpoint `version` or an earlier one. Returns all notes.
@@ -205,18 +225,42 @@ mod tests {
         refused_files::write(folder.path(), "unit", &[letter("a\nb")]).unwrap();
 
         let first = run(&folder, 4);
-        assert_eq!(first.take(5), [letter("a\nb")]);
+        assert_eq!(first.take(5).unwrap(), [letter("a\nb")]);
         first.release(4).unwrap();
-        assert_eq!(first.take(5), []);
+        assert_eq!(first.take(5).unwrap(), []);
         assert!(first.prepare().unwrap());
 
         // This run commits another checkpoint 5, without the rows.
         drop(run(&folder, 4));
         let third = run(&folder, 5);
-        assert_eq!(third.take(6), [letter("a\nb")]);
+        assert_eq!(third.take(6).unwrap(), [letter("a\nb")]);
         third.prepare().unwrap();
 
-        assert_eq!(run(&folder, 6).take(7), []);
+        assert_eq!(run(&folder, 6).take(7).unwrap(), []);
+    }
+
+    #[test]
+    fn rows_outlast_a_run_without_a_dead_letter_table() {
+        let folder = tempfile::tempdir().unwrap();
+        refused_files::write(folder.path(), "unit", &[letter("a")]).unwrap();
+        let crashed = run(&folder, 4);
+        crashed.take(5);
+        crashed.prepare().unwrap();
+
+        keep_undelivered("alerts", folder.path().to_owned(), 4).unwrap();
+        assert_eq!(run(&folder, 9).take(10).unwrap(), [letter("a")]);
+    }
+
+    #[test]
+    fn a_core_does_not_wait_for_the_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        refused_files::write(folder.path(), "unit", &[letter("a")]).unwrap();
+        let rows = run(&folder, 1);
+
+        let held = lock(&rows.files);
+        assert_eq!(rows.take(2), None);
+        drop(held);
+        assert_eq!(rows.take(2).unwrap(), [letter("a")]);
     }
 
     #[test]
@@ -227,12 +271,12 @@ mod tests {
             refused_files::write(folder.path(), unit, &[letter(unit)]).unwrap();
             rows.complete(version - 1).unwrap();
             rows.release(version - 1).unwrap();
-            assert_eq!(rows.take(version), [letter(unit)]);
+            assert_eq!(rows.take(version).unwrap(), [letter(unit)]);
             rows.prepare().unwrap();
         }
 
         refused_files::write(folder.path(), "a", &[letter("a")]).unwrap();
-        assert_eq!(run(&folder, 1).take(2), [letter("b")]);
+        assert_eq!(run(&folder, 1).take(2).unwrap(), [letter("b")]);
     }
 
     #[test]
@@ -248,7 +292,7 @@ mod tests {
 
         later.adopt(old.path(), 1).unwrap();
         later.release(0).unwrap();
-        assert_eq!(later.take(1), [letter("b")]);
+        assert_eq!(later.take(1).unwrap(), [letter("b")]);
     }
 
     #[test]
@@ -260,10 +304,10 @@ mod tests {
 
         let rows = run(&folder, 1);
         assert!(rows.is_published(1) && !rows.is_settled(1));
-        assert_eq!(rows.take(2).len(), READY_ROWS_MAX);
+        assert_eq!(rows.take(2).unwrap().len(), READY_ROWS_MAX);
         rows.complete(2).unwrap();
         rows.release(2).unwrap();
         assert!(rows.is_settled(2));
-        assert_eq!(rows.take(3).len(), READY_ROWS_MAX);
+        assert_eq!(rows.take(3).unwrap().len(), READY_ROWS_MAX);
     }
 }

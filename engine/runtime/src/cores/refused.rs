@@ -25,8 +25,10 @@ impl CommitLetters {
         Some(Self { rows, version: share.first_version(), has_input_ended: false, awaited: None })
     }
 
-    pub fn emit(&self, accounts: &mut RowAccounts) -> Result<()> {
-        self.rows.take(self.version).into_iter().try_for_each(|row| accounts.reject(row))
+    /// Returns whether it has got those that are ready.
+    pub fn emit(&self, accounts: &mut RowAccounts) -> Result<bool> {
+        let Some(rows) = self.rows.take(self.version) else { return Ok(false) };
+        rows.into_iter().try_for_each(|row| accounts.reject(row)).map(|()| true)
     }
 
     /// Makes a last mark an ordinary one, while letters may follow.

@@ -180,8 +180,10 @@ impl SinkStage {
     /// Ends the epoch of `mark`. Returns `More` if the writer is full or the slice is used up.
     pub fn on_mark(&mut self, mark: &EpochMark, rows: &mut RowAccounts) -> Result<Progress> {
         let is_accounted = self.account(rows)?;
-        if let Some(letters) = &self.letters {
-            letters.emit(rows)?;
+        if let Some(letters) = &self.letters
+            && !letters.emit(rows)?
+        {
+            return Ok(Progress::More);
         }
 
         if let Some(netting) = &mut self.netting

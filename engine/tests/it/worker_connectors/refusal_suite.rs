@@ -15,6 +15,9 @@ const DEAD_LETTER: &str = "on_error = 'dead_letter(letters)',";
 
 /// A target with the columns `k` and `v`, which refuses multiples of 7 in `v`, and then mentions `no_sevens`.
 pub trait Refusing {
+    /// Whether the sink can find a refused row of a batch without writing the others.
+    const CAN_SEARCH: bool = true;
+
     fn connectors(&self) -> Connectors;
     /// Creates it, and returns the table's options.
     fn create(&self, name: &str) -> String;
@@ -35,12 +38,22 @@ pub fn check(target: &impl Refusing) {
 }
 
 /// With the long interval, the refused rows are in the checkpoint that finishes the job.
-fn a_stopped_job_goes_on_when_its_table_gets_a_policy(target: &impl Refusing) {
+fn a_stopped_job_goes_on_when_its_table_gets_a_policy<T: Refusing>(target: &T) {
     for (name, interval) in [("stopped", INTERVAL), ("finished", Duration::from_secs(60))] {
         let job = SuiteJob::new(target, name, 60);
-        let error = job.resume("", interval).wait().unwrap_err();
+        let failed = job.resume("", interval);
+        let error = failed.wait().unwrap_err();
         assert!(error.message.contains("no_sevens"), "{error}");
         assert!(error.hint.as_ref().is_some_and(|hint| hint.contains("'on_error' = 'dead_letter(<table>)'")), "{error}");
+
+        if T::CAN_SEARCH {
+            let row = failed.refused_record().unwrap();
+            let key = first_number(row.text());
+            assert_eq!((key - 1000) % 7, 0, "{}", row.text());
+            let shown = row.told_with(error).message;
+            assert!(shown.contains("no_sevens") && shown.ends_with(row.text()), "{shown}");
+        }
+        drop(failed);
 
         for _ in 0..2 {
             job.resume(DEAD_LETTER, interval).wait().unwrap();
@@ -113,15 +126,18 @@ impl<'a, T: Refusing> SuiteJob<'a, T> {
     }
 }
 
-fn letters(folder: &Path) -> Vec<Value> {
+pub fn letters(folder: &Path) -> Vec<Value> {
     let files = folder.read_dir().into_iter().flatten().map(Result::unwrap);
     let published = files.filter(|file| !file.file_name().to_string_lossy().starts_with(['.', '_']));
     let text = String::from_iter(published.map(|file| std::fs::read_to_string(file.path()).unwrap()));
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The first number in the letter's row.
 fn key_of(letter: &Value) -> i64 {
     assert!(letter["message"].as_str().unwrap().contains("no_sevens"), "{letter}");
-    letter["raw"].as_str().unwrap().split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap()
+    first_number(letter["raw"].as_str().unwrap())
+}
+
+fn first_number(row: &str) -> i64 {
+    row.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap()
 }

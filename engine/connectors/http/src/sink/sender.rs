@@ -152,12 +152,19 @@ impl Sender {
 
         let hint = format!("correct the server or the table's options, and resume; {way_on}");
         let error = endpoint.refusal("a request", reply, &hint);
-        if !(is_row && is_lenient) {
+        if !is_row || message.rows != 1 {
             return Err(error);
         }
 
         let raw = String::from_utf8_lossy(only_row(message, self.settings.batching.is_some())).into_owned();
-        Ok(Rejected { code: error.code, message: error.message, origin: endpoint.origin.clone(), position: None, raw })
+        let origin = endpoint.origin.clone();
+        let row = Rejected { code: error.code, message: error.message.clone(), origin, position: None, raw };
+        if is_lenient {
+            return Ok(row);
+        }
+
+        refusals.note_cause(&error.message, row);
+        Err(error)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Rows that the receiver refuses, or keeps failing on.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -22,6 +22,8 @@ fn has_seven(request: &Request) -> bool {
 }
 
 impl Refusing for Server {
+    const CAN_SEARCH: bool = false;
+
     fn connectors(&self) -> Connectors {
         crate::register(Connectors::default())
     }
@@ -48,6 +50,17 @@ fn alerts(server: &Server, columns: &str, options: &str) -> String {
 #[test]
 fn refused_rows_follow_the_rule() {
     refusal_suite::check(&Server::start(|request| if has_seven(request) { reply(422, "no_sevens") } else { reply(200, "") }));
+}
+
+#[test]
+fn a_failure_names_the_row_of_a_single_request() {
+    let server = Server::start(|request| if has_seven(request) { reply(400, "no") } else { reply(200, "") });
+    let folder = tempfile::tempdir().unwrap();
+    let job = resume(&alerts(&server, "k INT, v BIGINT", ""), folder.path()).unwrap();
+    add(&job, [(1, 1), (2, 7), (3, 3)]);
+
+    job.wait().unwrap_err();
+    assert_eq!(job.refused_record().unwrap().text(), r#"{"k":2,"v":7}"#);
 }
 
 #[test]
@@ -79,8 +92,15 @@ fn later_rows_pass_one_that_always_fails_unless_they_have_an_order() {
     for (columns, may_pass) in [("k INT, v BIGINT", true), ("k INT PRIMARY KEY NOT ENFORCED, v BIGINT", false)] {
         let is_broken = Arc::new(AtomicBool::new(true));
         let fails = is_broken.clone();
-        let server =
-            Server::start(move |request| reply(if has_seven(request) && fails.load(Ordering::SeqCst) { 500 } else { 200 }, ""));
+        let accepted = Arc::new(Mutex::new(Vec::new()));
+        let kept = accepted.clone();
+        let server = Server::start(move |request| {
+            if has_seven(request) && fails.load(Ordering::SeqCst) {
+                return reply(500, "");
+            }
+            kept.lock().unwrap().extend(values(request));
+            reply(200, "")
+        });
         let count = |value| server.requests().iter().filter(|request| values(request) == [value]).count();
 
         let folder = tempfile::tempdir().unwrap();
@@ -92,11 +112,11 @@ fn later_rows_pass_one_that_always_fails_unless_they_have_an_order() {
         assert_eq!(count(1), usize::from(may_pass));
 
         // An error of the server is no refusal, and what has passed is not sent again.
-        let failures = count(7);
         is_broken.store(false, Ordering::SeqCst);
         job.stop().unwrap();
-        assert!(count(7) >= failures);
-        assert_eq!([count(1), count(2)], [1, 1]);
+        let mut accepted = accepted.lock().unwrap().clone();
+        accepted.sort_unstable();
+        assert_eq!(accepted, [1, 2, 7]);
         assert!(job.job().connectors().iter().flat_map(|(.., status)| &status.counts).all(|(_, rows)| *rows == 0));
     }
 }

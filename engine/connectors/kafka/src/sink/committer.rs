@@ -680,13 +680,16 @@ impl Committer {
 
     /// Fails unless the table lets the record go.
     fn rejected(&self, record: &OutputRecord<'_>, code: Code, message: String, hint: &str) -> Result<Rejected> {
-        if !self.session.refusals.policy.is_lenient() {
-            return Err(Diagnostic::new(code, message).hint(hint));
-        }
-
         let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(Rejected::RAW_BYTES_MAX)]).into_owned();
         let raw = Vec::from_iter([record.key, record.value].into_iter().flatten().map(text)).join(", ");
-        Ok(Rejected { code, message, origin: format!("topic {}", self.address.topic), position: None, raw })
+        let row = Rejected { code, message, origin: format!("topic {}", self.address.topic), position: None, raw };
+        if self.session.refusals.policy.is_lenient() {
+            return Ok(row);
+        }
+
+        let error = Diagnostic::new(code, row.message.clone()).hint(hint);
+        self.session.refusals.note_cause(&error.message, row);
+        Err(error)
     }
 
     fn mark(&self, sender: &Sender, marker: Marker) -> Result<()> {

@@ -4,11 +4,12 @@
 //! that another row blocks waits until the end.
 
 use std::collections::HashSet;
+use std::slice;
 
 use tiderace_base::error::{Code, Diagnostic, record};
 use tiderace_connect::connect::Rejected;
 use tiderace_connect::connect::outbox::Outbox;
-use tiderace_connect::connect::refusals::{self, Policy, Refused};
+use tiderace_connect::connect::refusals::{self, Policy, Refusals, Refused};
 
 use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
 use super::sample;
@@ -34,14 +35,14 @@ const INVALID: &[u64] =
     &[1048, 1062, 1264, 1265, 1267, 1270, 1271, 1292, 1366, 1367, 1406, 1416, 1526, 1644, 3140, 3819, 3854, 3988];
 
 /// The changes of one sink that have one layout.
-struct Table {
+struct Table<'a> {
     sink: usize,
     layout: Layout,
-    policy: Policy,
+    refusals: &'a Refusals,
     statement_bytes_max: usize,
     waiting: Vec<Change<'static>>,
-    /// Why the last change was blocked.
-    obstacle: Option<Fault>,
+    /// Whether the last change that was blocked refers to a missing row.
+    lacks_parent: bool,
     refused: Refused,
     last_keys: Vec<String>,
 }
@@ -54,7 +55,7 @@ pub struct Applied {
     pub last_keys: Vec<String>,
 }
 
-impl Table {
+impl Table<'_> {
     fn add(&mut self, connection: &mut Connection, batch: &Batch) -> Attempt<()> {
         let all = batch.changes();
         if self.layout.key.is_empty() {
@@ -87,28 +88,28 @@ impl Table {
             return changes.chunks(DELETES_MAX).try_for_each(|part| self.send(connection, part));
         }
 
-        let statement = if first.is_delete { self.layout.delete(changes) } else { self.layout.statement(changes) };
-        let is_too_long = statement.len() > self.statement_bytes_max;
-        let Err(fault) = (if is_too_long { Err(self.too_long(statement.len())) } else { connection.execute(&statement) }) else {
-            return Ok(());
-        };
-
-        drop(statement);
-        let is_blocked = fault.has_number(BLOCKED) || !self.layout.key.is_empty() && fault.has_number(&[DUPLICATE, OTHER_KEY]);
-        let is_skipped = self.policy.is_lenient() && (is_too_long || fault.has_number(INVALID));
-        match changes.len() {
-            2.. if is_too_long || is_blocked || is_skipped => {
-                return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.send(connection, half));
+        let layout = self.layout.clone();
+        let bytes_max = self.statement_bytes_max;
+        for found in refusals::sift(changes.len(), |rows| try_statement(connection, &layout, &changes[rows], bytes_max)) {
+            let (row, fault) = found?;
+            if is_blocked(&layout, &fault) {
+                self.lacks_parent = fault.has_number(NO_PARENT);
+                self.waiting.push(changes[row].to_owned());
+            } else {
+                self.refuse(&changes[row], fault)?;
             }
-            _ if is_blocked => {
-                self.waiting.push(first.to_owned());
-                self.obstacle = Some(fault);
-            }
-            _ if is_skipped => self.refuse(first, &fault)?,
-            _ if fault.has_number(INVALID) => return Err(self.refusal(fault)),
-            _ => return Err(fault),
         }
 
+        Ok(())
+    }
+
+    /// Refuses the changes that are still blocked, each with its own reason.
+    fn refuse_waiting(&mut self, connection: &mut Connection) -> Attempt<()> {
+        for change in std::mem::take(&mut self.waiting) {
+            if let Some(fault) = try_statement(connection, &self.layout, slice::from_ref(&change), self.statement_bytes_max)? {
+                self.refuse(&change, fault)?;
+            }
+        }
         Ok(())
     }
 
@@ -148,8 +149,7 @@ impl Table {
 
     /// A row whose new parent is blocked may have to outlast the delete of its old one, which would cascade through it to others.
     fn detach(&mut self, connection: &mut Connection) -> Attempt<bool> {
-        let lacks_parent = self.obstacle.as_ref().is_some_and(|fault| fault.has_number(NO_PARENT));
-        if lacks_parent && self.layout.is_referenced && self.can_replace() && !self.policy.is_lenient() {
+        if self.lacks_parent && self.layout.is_referenced && self.can_replace() && !self.refusals.policy.is_lenient() {
             self.remove_blocked(connection)?;
         }
         Ok(false)
@@ -187,8 +187,9 @@ impl Table {
         connection.execute("SET foreign_key_checks = 1")
     }
 
-    fn refuse(&mut self, change: &Change<'_>, fault: &Fault) -> Attempt<()> {
-        let why = match fault {
+    /// Fails unless the table lets the change go.
+    fn refuse(&mut self, change: &Change<'_>, fault: Fault) -> Attempt<()> {
+        let why = match &fault {
             _ if fault.has_number(&[OTHER_KEY]) => "the row of another key has its key or a unique value".to_owned(),
             Fault::Refused(why) if without_value(why) == *why => why.clone(),
             Fault::Refused(why) => format!("a value is invalid or taken: {}", record::value(why)),
@@ -199,13 +200,16 @@ impl Table {
         let what = if change.is_delete { "the deletion of a row" } else { "a row" };
         let message = format!("MySQL has refused {what} of {origin}: {why}");
         let raw = change.values.to_string();
-        Ok(self.refused.add(Rejected { code: Code::DatabaseRefused, message, origin, position: None, raw })?)
-    }
+        let row = Rejected { code: Code::DatabaseRefused, message, origin, position: None, raw };
+        if self.refusals.policy.is_lenient() {
+            return Ok(self.refused.add(row)?);
+        }
 
-    fn too_long(&self, bytes: usize) -> Fault {
-        let message =
-            format!("a row for {} needs a statement of {bytes} bytes, which is more than the server accepts", self.layout.table);
-        Diagnostic::new(Code::RecordTooLong, message).hint("raise the server's max_allowed_packet").into()
+        let fault = self.refusal(fault);
+        if let Fault::Job(error) = &fault {
+            self.refusals.note_cause(&error.message, row);
+        }
+        Err(fault)
     }
 
     fn refusal(&self, fault: Fault) -> Fault {
@@ -226,6 +230,32 @@ impl Table {
     }
 }
 
+/// Applies upserts or deletes with one statement. Returns the fault if it is about some of them.
+fn try_statement(
+    connection: &mut Connection,
+    layout: &Layout,
+    changes: &[Change<'_>],
+    bytes_max: usize,
+) -> Attempt<Option<Fault>> {
+    let statement = if changes[0].is_delete { layout.delete(changes) } else { layout.statement(changes) };
+    let bytes = statement.len();
+    if bytes > bytes_max {
+        let message =
+            format!("a row for {} needs a statement of {bytes} bytes, which is more than the server accepts", layout.table);
+        return Ok(Some(Diagnostic::new(Code::RecordTooLong, message).hint("raise the server's max_allowed_packet").into()));
+    }
+
+    match connection.execute(&statement) {
+        Err(fault) if is_blocked(layout, &fault) || fault.has_number(INVALID) => Ok(Some(fault)),
+        sent => sent.map(|()| None),
+    }
+}
+
+/// Whether another change may clear the way.
+fn is_blocked(layout: &Layout, fault: &Fault) -> bool {
+    fault.has_number(BLOCKED) || !layout.key.is_empty() && fault.has_number(&[DUPLICATE, OTHER_KEY])
+}
+
 /// Rows don't belong in logs.
 fn without_value(message: &str) -> String {
     let is_quoted = ["Duplicate entry '", "value: '", "string '"].iter().any(|before| message.contains(before));
@@ -238,7 +268,7 @@ fn without_value(message: &str) -> String {
 pub struct Changes<'a> {
     connection: &'a mut Connection,
     statement_bytes_max: usize,
-    tables: Vec<Table>,
+    tables: Vec<Table<'a>>,
     /// One for each table whose rows are replaced.
     sweeps: Vec<Sweep>,
 }
@@ -249,7 +279,7 @@ impl<'a> Changes<'a> {
     }
 
     /// `sink` numbers the transaction's sinks.
-    pub fn add(&mut self, sink: usize, policy: Policy, layout: &Layout, batch: &Batch) -> Attempt<()> {
+    pub fn add(&mut self, sink: usize, refusals: &'a Refusals, layout: &Layout, batch: &Batch) -> Attempt<()> {
         let at = self.tables.iter().position(|table| table.sink == sink && table.layout == *layout).unwrap_or(self.tables.len());
         if at == self.tables.len() {
             let layout = layout.clone();
@@ -257,11 +287,11 @@ impl<'a> Changes<'a> {
             self.tables.push(Table {
                 sink,
                 layout,
-                policy,
+                refusals,
                 statement_bytes_max,
                 waiting: Vec::new(),
-                obstacle: None,
-                refused: Refused::new(policy),
+                lacks_parent: false,
+                refused: Refused::new(refusals.policy),
                 last_keys: Vec::new(),
             });
         }
@@ -271,8 +301,8 @@ impl<'a> Changes<'a> {
         if waiting.sum::<usize>() > WAITING_BYTES_MAX { self.settle() } else { Ok(()) }
     }
 
-    pub fn add_pieces(&mut self, sink: usize, policy: Policy, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
-        self.read(sink, policy, outbox, pieces, None)
+    pub fn add_pieces(&mut self, sink: usize, refusals: &'a Refusals, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
+        self.read(sink, refusals, outbox, pieces, None)
     }
 
     /// Deletes the rows whose keys the pieces leave no row for. Call it before they are added.
@@ -299,8 +329,9 @@ impl<'a> Changes<'a> {
         })?;
 
         // The table itself refuses the keys that are skipped here.
+        let skipped = Refusals::new(Policy::Skip);
         let mut kept = Changes::new(self.connection)?;
-        kept.read(sink, Policy::Skip, outbox, pieces, Some(&keys))?;
+        kept.read(sink, &skipped, outbox, pieces, Some(&keys))?;
         kept.settle()?;
 
         let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
@@ -325,13 +356,20 @@ impl<'a> Changes<'a> {
     }
 
     /// With a layout of `keys`, only they are written, to its table.
-    fn read(&mut self, sink: usize, policy: Policy, outbox: &Outbox, pieces: &[String], keys: Option<&Layout>) -> Attempt<()> {
+    fn read(
+        &mut self,
+        sink: usize,
+        refusals: &'a Refusals,
+        outbox: &Outbox,
+        pieces: &[String],
+        keys: Option<&Layout>,
+    ) -> Attempt<()> {
         let mut layout = None;
         let mut batch = Batch::default();
         let mut fault = None;
         let mut flush = |layout: Option<&Layout>, batch: &mut Batch| match batch.rows() {
             0 => Ok(()),
-            _ => self.add(sink, policy, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
+            _ => self.add(sink, refusals, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
         };
         let read = outbox.read(pieces, &mut |record| {
             let (new, change) = Change::load(record).ok_or_else(unknown_format)?;
@@ -388,17 +426,7 @@ impl<'a> Changes<'a> {
             run_sweep(self.connection, sweep)?;
         }
 
-        for table in self.tables.iter_mut().filter(|table| !table.waiting.is_empty()) {
-            let obstacle = match table.obstacle.take() {
-                Some(fault) if !table.policy.is_lenient() => return Err(table.refusal(fault)),
-                obstacle => obstacle.unwrap_or_else(|| Fault::Refused("another row blocks it".to_owned())),
-            };
-            for change in std::mem::take(&mut table.waiting) {
-                table.refuse(&change, &obstacle)?;
-            }
-        }
-
-        Ok(())
+        self.tables.iter_mut().try_for_each(|table| table.refuse_waiting(self.connection))
     }
 
     /// Returns whether any sweep was not blocked.
@@ -413,7 +441,7 @@ impl<'a> Changes<'a> {
         Ok(self.sweeps.len() < before)
     }
 
-    fn each(&mut self, step: impl Fn(&mut Table, &mut Connection) -> Attempt<bool>) -> Attempt<bool> {
+    fn each(&mut self, step: impl Fn(&mut Table<'a>, &mut Connection) -> Attempt<bool>) -> Attempt<bool> {
         self.tables.iter_mut().try_fold(false, |any, table| Ok(step(table, self.connection)? || any))
     }
 }

@@ -365,7 +365,7 @@ impl Ledger {
 
             let created = self.before_write(connection)?;
             let mut changes = Changes::new(connection)?;
-            changes.add(0, self.settings.refusals.policy, layout, batch)?;
+            changes.add(0, &self.settings.refusals, layout, batch)?;
 
             let applied = &changes.finish(1)?[0];
             self.after_write(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()), applied)?;
@@ -458,7 +458,7 @@ impl Ledger {
                 if SinkCapabilities::is_replacement(pieces) {
                     changes.delete_others(*at, &ledger.target, &published.outbox, pieces)?;
                 }
-                changes.add_pieces(*at, ledger.settings.refusals.policy, &published.outbox, pieces)?;
+                changes.add_pieces(*at, &ledger.settings.refusals, &published.outbox, pieces)?;
             }
 
             let applied = changes.finish(loads.len())?;

@@ -177,6 +177,6 @@ fn linked(mut rest: Vec<Arc<Member>>) -> Vec<Vec<Arc<Member>>> {
     }
 
     // A sink that skips rows makes deferred constraints immediate for the rest of the transaction.
-    sets.sort_by_key(|set| set.iter().any(|member| member.refusals.policy.is_lenient()));
+    sets.sort_by_key(|set| set.iter().any(|member| member.refusals.rule.policy.is_lenient()));
     sets
 }

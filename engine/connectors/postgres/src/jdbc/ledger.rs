@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
-use tiderace_connect::connect::refusals::{Refusals, Refused};
+use tiderace_connect::connect::refusals::Refused;
 use tiderace_connect::connect::{RunCheckpoints, SinkCapabilities};
 
 use super::block::Target;
@@ -213,7 +213,6 @@ pub struct Load<'a> {
     pub ledger: &'a Ledger,
     pub target: &'a Target,
     pub refusals: &'a Handling,
-    pub letters: &'a Refusals,
     pub pieces: &'a [String],
     /// The statement that [stamps](super::stamps) the target, if the rows are updates.
     pub stamp: Option<String>,
@@ -237,17 +236,17 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
         let is_ordered = *is_ordered || loads.iter().any(|load| SinkCapabilities::is_replacement(load.pieces));
-        for Load { ledger, target, refusals, letters, pieces, stamp } in loads {
+        for Load { ledger, target, refusals, pieces, stamp } in loads {
             let Ledger { table, id, .. } = ledger;
             let at = refused.len();
-            refused.push(Refused::new(refusals.policy));
+            refused.push(Refused::new(refusals.rule.policy));
 
             let (verdict, _) = ledger.lock(connection, version, |owner| (owner != ledger.owner).then_some(Rival::Process))?;
             if verdict == Verdict::Skip {
                 continue;
             }
 
-            applied.push((at, letters, pieces));
+            applied.push((at, refusals, pieces));
             if let Some(stamp) = stamp {
                 connection.execute(stamp)?;
             }
@@ -269,8 +268,8 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
         }
     }
 
-    for (at, letters, pieces) in applied {
-        letters.store(&pieces.concat(), &refused[at])?;
+    for (at, refusals, pieces) in applied {
+        refusals.rule.store(&pieces.concat(), &refused[at])?;
     }
 
     connection.execute("COMMIT")?;

@@ -11,7 +11,7 @@ use std::ops::Range;
 use tiderace_connect::connect::refusals::Refused;
 
 use super::block::{self, Target};
-use super::refusals::{Handling, refusal, try_part};
+use super::refusals::{Change, Handling, refusal, try_part};
 use crate::catalog::attributes;
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, PgResult};
@@ -204,11 +204,6 @@ impl<'a> Stages<'a> {
             return Ok(());
         };
 
-        let may_wait = !is_last && BLOCKED_STATES.contains(&state.as_str()) && self.blocked.get() < BLOCKED_MAX;
-        if !may_wait && !stage.refusals.policy.is_lenient() {
-            return Err(Fault::Refused { state, message });
-        }
-
         if !stage.is_indexed.replace(true) {
             connection.execute(&format!("CREATE INDEX ON {0} (tiderace_number); ANALYZE {0}", stage.name))?;
         }
@@ -222,12 +217,12 @@ impl<'a> Stages<'a> {
             return halves.into_iter().try_for_each(|half| self.bisect(connection, stage, kind, half, is_last));
         }
 
-        if may_wait {
+        if !is_last && BLOCKED_STATES.contains(&state.as_str()) && self.blocked.get() < BLOCKED_MAX {
             self.blocked.update(|count| count + 1);
             return Ok(());
         }
 
-        stage.refuse(connection, kind, range.start, &refusal(&state, &message))
+        stage.refuse(connection, kind, range.start, state, message)
     }
 
     /// Applies some changes. A delete fails if it cascades to a row whose upsert is blocked, and perhaps to that row's children.
@@ -323,7 +318,7 @@ impl<'a> Stage<'a> {
             target: target.clone(),
             refusals,
             end: Cell::default(),
-            refused: Refused::new(refusals.policy).into(),
+            refused: Refused::new(refusals.rule.policy).into(),
             is_indexed: Cell::default(),
             cascades,
             may_replace,
@@ -384,7 +379,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Removes a change from the stage, and reports it according to the sink's policy.
-    fn refuse(&self, connection: &mut Connection, kind: Kind, number: u64, message: &str) -> PgResult<()> {
+    fn refuse(&self, connection: &mut Connection, kind: Kind, number: u64, state: String, message: String) -> PgResult<()> {
         let escaped = |column: &String| {
             let escapes = [(r"\\", r"\\\\"), (r"\t", r"\\t"), (r"\n", r"\\n"), (r"\r", r"\\r")];
             let text =
@@ -398,7 +393,14 @@ impl<'a> Stage<'a> {
             list(self.target.columns.iter().map(|column| format!("{} COLLATE \"C\"", escaped(column))))
         ))?;
 
-        let row = self.refusals.keep(connection, &self.target.table, kind == Kind::Delete, message, &values)?;
+        let change = Change { origin: self.target.table.clone(), is_deletion: kind == Kind::Delete, values };
+        let words = refusal(&state, &message);
+        if !self.refusals.rule.policy.is_lenient() {
+            self.refusals.rule.note_cause(&words, change.rejected(words.clone()));
+            return Err(Fault::Refused { state, message });
+        }
+
+        let row = self.refusals.keep(connection, change, &words)?;
         Ok(self.refused.borrow_mut().add(row)?)
     }
 }

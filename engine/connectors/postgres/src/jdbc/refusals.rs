@@ -1,8 +1,11 @@
 //! Rows that the database refuses. Its errors don't identify the row, so a block is bisected under savepoints until one is left.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::jdbc::DEAD_LETTER_TABLE;
-use tiderace_connect::connect::refusals::{self, Policy, Refused};
+use tiderace_connect::connect::refusals::{self, Policy, Refusals, Refused};
 use tiderace_connect::connect::{Options, Rejected};
 
 use super::block::{self, Head};
@@ -13,7 +16,7 @@ use crate::fault::{Fault, PgResult};
 /// What becomes of refused rows.
 #[derive(Clone, Debug, Default)]
 pub struct Handling {
-    pub policy: Policy,
+    pub rule: Arc<Refusals>,
     /// They also go to this table of the same database, in the same transaction.
     table: Option<String>,
 }
@@ -65,8 +68,8 @@ impl Handling {
         match options.text(DEAD_LETTER_TABLE) {
             Some("") => Err(options.invalid(DEAD_LETTER_TABLE, "must name a table")),
             // For the job, such rows are skipped.
-            Some(table) => Ok(Self { policy: Policy::Skip, table: Some(table.to_owned()) }),
-            None => Ok(Self { policy: Policy::of(options), table: None }),
+            Some(table) => Ok(Self { rule: Arc::new(Refusals::new(Policy::Skip)), table: Some(table.to_owned()) }),
+            None => Ok(Self { rule: Arc::new(Refusals::new(Policy::of(options))), table: None }),
         }
     }
 
@@ -83,7 +86,7 @@ impl Handling {
         }
 
         connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
-        Ok(Self { table: Some(full_name(connection, &table)?), ..*self })
+        Ok(Self { table: Some(full_name(connection, &table)?), rule: self.rule.clone() })
     }
 
     /// Applies the bytes of a block, inside a transaction.
@@ -95,48 +98,95 @@ impl Handling {
 
     /// Unless a refusal fails the job: a deferred constraint would fail at commit, too late to roll back a single row.
     pub fn check_at_once(&self, connection: &mut Connection) -> PgResult<()> {
-        if self.policy.is_lenient() { connection.execute("SET CONSTRAINTS ALL IMMEDIATE") } else { Ok(()) }
+        if self.rule.policy.is_lenient() { connection.execute("SET CONSTRAINTS ALL IMMEDIATE") } else { Ok(()) }
     }
 
     /// Sends lines, and returns those that were refused.
     pub fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8], send: &SendLines<'_>) -> PgResult<Refused> {
-        let mut refused = Refused::new(self.policy);
-        if !self.policy.is_lenient() {
-            return send(connection, lines).map(|()| refused);
+        let mut refused = Refused::new(self.rule.policy);
+        if self.rule.policy.is_lenient() {
+            let lines = Lines::new(lines);
+            let found = refusals::sift(lines.count(), |rows| try_part(connection, |connection| send(connection, lines.of(rows))));
+            for (row, (state, message)) in found.collect::<PgResult<Vec<_>>>()? {
+                refused.add(self.keep(connection, lines.change(head, row), &refusal(&state, &message))?)?;
+            }
+            return Ok(refused);
         }
 
-        let ends = lines.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at + 1);
-        let starts = Vec::from_iter([0].into_iter().chain(ends));
-        let found = refusals::sift(starts.len() - 1, |rows| {
-            try_part(connection, |connection| send(connection, &lines[starts[rows.start]..starts[rows.end]]))
-        })?;
-
-        for (row, (state, message)) in found {
-            let line = String::from_utf8_lossy(&lines[starts[row]..starts[row + 1]]).replace('\0', r"\000");
-            let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
-            refused.add(self.keep(connection, &head.target.table, is_deletion, &refusal(&state, &message), values)?)?;
+        let sent = send(connection, lines);
+        if let Err(Fault::Refused { state, message }) = &sent
+            && is_of_row(state, message)
+            && let Ok(Some(row)) = first_refused(connection, head, &Lines::new(lines))
+        {
+            self.rule.note_cause(&refusal(state, message), row);
         }
-        Ok(refused)
+        sent.map(|()| refused)
     }
 
-    /// Describes a refused row, and writes it to the table for such rows, if there is one. `values` is `COPY` text.
-    pub fn keep(
-        &self,
-        connection: &mut Connection,
-        origin: &str,
-        is_deletion: bool,
-        message: &str,
-        values: &str,
-    ) -> PgResult<Rejected> {
-        let code = Code::DatabaseRefused;
+    /// Describes a refused row, and writes it to the table for such rows, if there is one.
+    pub fn keep(&self, connection: &mut Connection, change: Change, message: &str) -> PgResult<Rejected> {
+        let Change { origin, is_deletion, values } = &change;
         if let Some(table) = &self.table {
-            let message = if is_deletion { format!("deletion: {message}") } else { message.to_owned() };
-            let values = [origin, &code.to_string(), &message, values].map(literal).join(", ");
+            let message = if *is_deletion { format!("deletion: {message}") } else { message.to_owned() };
+            let values = [origin, &Code::DatabaseRefused.to_string(), &message, values].map(|text| literal(text)).join(", ");
             connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))?;
         }
 
-        let change = if is_deletion { "the deletion of a row" } else { "a row" };
-        let message = format!("PostgreSQL has refused {change} of {origin}: {message}");
-        Ok(Rejected { code, message, origin: origin.to_owned(), position: None, raw: values.to_owned() })
+        let what = if *is_deletion { "the deletion of a row" } else { "a row" };
+        let message = format!("PostgreSQL has refused {what} of {origin}: {message}");
+        Ok(change.rejected(message))
+    }
+}
+
+/// Finds the row that has failed a transaction. Savepoints would slow down every block, so the search runs in a second transaction,
+/// which is never committed.
+fn first_refused(connection: &mut Connection, head: &Head, lines: &Lines<'_>) -> PgResult<Option<Rejected>> {
+    connection.until(b'Z')?;
+    connection.execute("ROLLBACK; BEGIN")?;
+
+    let send = |rows| try_part(connection, |connection| block::apply(connection, head, lines.of(rows)));
+    let found = refusals::sift(lines.count(), send).next().transpose()?;
+    Ok(found.map(|(row, (state, message))| lines.change(head, row).rejected(refusal(&state, &message))))
+}
+
+/// A refused change of the table `origin`.
+pub struct Change {
+    pub origin: String,
+    pub is_deletion: bool,
+    /// As `COPY` text.
+    pub values: String,
+}
+
+impl Change {
+    pub fn rejected(self, message: String) -> Rejected {
+        Rejected { code: Code::DatabaseRefused, message, origin: self.origin, position: None, raw: self.values }
+    }
+}
+
+/// The lines of a block, by number.
+struct Lines<'a> {
+    text: &'a [u8],
+    /// With the end of the last line.
+    starts: Vec<usize>,
+}
+
+impl<'a> Lines<'a> {
+    fn new(text: &'a [u8]) -> Self {
+        let ends = text.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at + 1);
+        Self { text, starts: Vec::from_iter([0].into_iter().chain(ends)) }
+    }
+
+    fn count(&self) -> usize {
+        self.starts.len() - 1
+    }
+
+    fn of(&self, rows: Range<usize>) -> &'a [u8] {
+        &self.text[self.starts[rows.start]..self.starts[rows.end]]
+    }
+
+    fn change(&self, head: &Head, row: usize) -> Change {
+        let line = String::from_utf8_lossy(self.of(row..row + 1)).replace('\0', r"\000");
+        let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
+        Change { origin: head.target.table.clone(), is_deletion, values: values.to_owned() }
     }
 }

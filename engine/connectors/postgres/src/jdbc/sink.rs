@@ -12,7 +12,7 @@ use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
-use tiderace_connect::connect::refusals::{Refusals, Refused};
+use tiderace_connect::connect::refusals::Refused;
 use tiderace_connect::connect::{
     ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, Rejected, RowKind,
     RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
@@ -51,7 +51,6 @@ pub struct Settings {
     pub waiting: Waiting,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
-    refused: Refusals,
 }
 
 impl Settings {
@@ -89,7 +88,7 @@ impl Settings {
     fn note_sent(&self, rows: u64, refused: &Refused) {
         // Rows from an earlier process were never counted.
         self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
-        self.refused.note(refused);
+        self.refusals.rule.note(refused);
     }
 }
 
@@ -114,7 +113,6 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
         waiting: Waiting::default(),
         unsent: AtomicU64::new(0),
-        refused: Refusals::new(refusals.policy),
         refusals,
         server,
         table,
@@ -346,7 +344,7 @@ impl PlannedSink for JdbcSink {
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
-        self.settings.refused.declare(capabilities);
+        self.settings.refusals.rule.declare(capabilities);
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -359,7 +357,7 @@ impl PlannedSink for JdbcSink {
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.settings.delivery.check(run)?;
-        self.settings.refused.begin(run);
+        self.settings.refusals.rule.begin(run);
         let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
         if matches!(started.role, Role::Unclaimed(_)) {
             offline::remember(run, &started.columns)?;
@@ -374,8 +372,8 @@ impl PlannedSink for JdbcSink {
     }
 
     fn status(&self) -> ConnectorStatus {
-        let Settings { unsent, refused, waiting, .. } = &*self.settings;
-        let counts = vec![refused.count()];
+        let Settings { unsent, refusals, waiting, .. } = &*self.settings;
+        let counts = vec![refusals.rule.count()];
         ConnectorStatus { behind: Some(unsent.load(Ordering::Relaxed)), counts, ..waiting.status() }
     }
 
@@ -460,7 +458,6 @@ impl TwoPhaseCommit for JdbcSink {
                         ledger: &member.ledger,
                         target: &member.target,
                         refusals: &member.refusals,
-                        letters: &member.settings.refused,
                         pieces,
                         stamp: member.stamps.as_ref().map(|stamps| stamps.of_checkpoint(version)),
                     });
@@ -542,8 +539,7 @@ impl CommitRecovery for JdbcSink {
             link.persist(|connection| {
                 // That revision counts its runs separately.
                 let ledger = &self.claim(connection, target, earlier, None, false)?;
-                let loads =
-                    vec![Load { ledger, target, refusals, letters: &self.settings.refused, pieces, stamp: stamp.clone() }];
+                let loads = vec![Load { ledger, target, refusals, pieces, stamp: stamp.clone() }];
                 ledger::commit(
                     connection,
                     earlier.version,
@@ -658,7 +654,7 @@ impl SinkWriter for Writer {
 
         match &self.outlet {
             Outlet::Server(link, ..) if self.block.rows >= link.settings.delivery.flush_rows => self.flush(),
-            Outlet::Server(..) if self.refusals.policy.keeps_rows() => self.flush(),
+            Outlet::Server(..) if self.refusals.rule.policy.keeps_rows() => self.flush(),
             _ => Ok(()),
         }
     }
