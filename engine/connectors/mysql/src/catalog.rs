@@ -6,10 +6,11 @@ use std::sync::Arc;
 use tiderace_base::error::{Code, Diagnostic};
 
 use crate::client::{Attempt, Connection, Fault, START_OVER, Server, identifier, literal};
+use crate::column::Column;
 use crate::gtid::GtidSet;
-use crate::offset::Key;
+use crate::key::{Index, Order};
 use crate::options::{ALLOW_CASCADES, Settings, Start};
-use crate::rows::{Form, Row};
+use crate::rows::Form;
 use crate::statements::{PartitionLists, has_cascading_key};
 
 /// A server that lacks one of these variables has it under its other name.
@@ -42,6 +43,11 @@ impl Variables {
         self.get("lower_case_table_names") != "0"
     }
 
+    /// Whether the log lacks the rows that foreign keys change.
+    pub fn hides_cascades(&self) -> bool {
+        self.get("innodb_native_foreign_keys") != "OFF"
+    }
+
     pub fn check_log(&self, server: &Server) -> Attempt<()> {
         let wrong = REQUIRED.iter().filter(|(name, wanted)| self.0.get(*name).is_some_and(|value| value != wanted));
         let (found, wanted): (Vec<_>, Vec<_>) =
@@ -66,80 +72,15 @@ pub fn charsets(connection: &mut Connection) -> Attempt<HashMap<usize, String>> 
     Ok(rows.into_iter().filter_map(|[id, name]| Some((id.parse().ok()?, name))).collect())
 }
 
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-pub struct Column {
-    pub name: String,
-    pub kind: String,
-    pub full_type: String,
-    pub charset: String,
-    pub collation: String,
-    pub is_generated: bool,
-}
-
-impl Column {
-    /// The columns of the table that `condition` selects in `information_schema`, by their names in lower case.
-    pub fn of_table(connection: &mut Connection, condition: &str) -> Attempt<HashMap<String, Self>> {
-        let fields = "column_name, data_type, concat(column_type, if(extra LIKE '%auto_increment%', ' auto_increment', '')), \
-                      character_set_name, collation_name, generation_expression";
-        let all = connection.rows(&format!("SELECT {fields} FROM information_schema.columns WHERE {condition}"))?;
-        let column = |[name, kind, full_type, charset, collation, expression]: [String; 6]| {
-            (name.to_lowercase(), Self { name, kind, full_type, charset, collation, is_generated: !expression.is_empty() })
-        };
-        Ok(all.into_iter().map(column).collect())
-    }
-
-    /// One of the numbers in its type's parentheses, or 0.
-    pub fn size(&self, at: usize) -> usize {
-        self.full_type.split(['(', ',', ')']).nth(1 + at).and_then(|number| number.parse().ok()).unwrap_or(0)
-    }
-
-    pub fn form(&self) -> Option<Form> {
-        match self.kind.as_str() {
-            "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "float" | "double" | "year" => {
-                Some(Form::Number)
-            }
-            "date" | "datetime" => Some(Form::Local),
-            "timestamp" => Some(Form::Instant),
-            "bit" => Some(Form::Bits),
-            "time" | "json" => Some(Form::UTF8),
-            _ => Form::of_charset(&self.charset),
-        }
-    }
-
-    /// The server would pad some numbers with zeros, and round others.
-    pub fn expression(&self) -> String {
-        match (self.kind.as_str(), identifier(&self.name)) {
-            ("float" | "double", name) => format!("CAST({name} AS DOUBLE)"),
-            (kind, name) if kind == "year" || self.form() == Some(Form::Number) && self.full_type.contains("zerofill") => {
-                format!("{name} + 0")
-            }
-            (_, name) => name,
-        }
-    }
-
-    fn literal(&self, form: Form, value: &[u8]) -> String {
-        let hex = || {
-            String::from_iter(
-                value.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)),
-            )
-        };
-
-        match form {
-            Form::Number => value.iter().map(|byte| char::from(*byte)).filter(|c| matches!(c, '0'..='9' | '.' | '-')).collect(),
-            Form::Local | Form::Instant => literal(&String::from_utf8_lossy(value)),
-            Form::Bits | Form::Bytes => format!("_binary x'{}'", hex()),
-            Form::Text(_) => format!("_{} x'{}' COLLATE {}", self.charset, hex(), self.collation),
-        }
-    }
-}
-
 /// A table as the catalog has it now.
 #[derive(Default)]
 pub struct Description {
-    /// Those that the job reads; during a snapshot, followed by the other columns of the primary key.
+    /// Those that the job reads; during a snapshot, followed by the other columns of the key.
     columns: Vec<Column>,
+    /// The key's columns that have labels. Their numbers are the last cells of a row.
+    pub numbered: Vec<String>,
     pub forms: Arc<[Form]>,
-    key: Vec<usize>,
+    pub order: Order,
     pub lists: PartitionLists,
 }
 
@@ -180,8 +121,7 @@ impl Description {
             Some(_) => PartitionLists::default(),
         };
 
-        if settings.start != Start::Snapshot && !settings.allows_cascades && variables.get("innodb_native_foreign_keys") != "OFF"
-        {
+        if settings.start != Start::Snapshot && !settings.allows_cascades && variables.hides_cascades() {
             let [_, definition] = connection.row(&format!("SHOW CREATE TABLE {}", quoted_name(settings)))?;
             if has_cascading_key(&definition) {
                 let hint = format!("remove its CASCADE or SET NULL; if that never takes effect, set '{ALLOW_CASCADES}' = 'true'");
@@ -195,22 +135,19 @@ impl Description {
 
         let mut columns = settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?;
         let mut key = Vec::new();
-        if needs_key {
-            let hint = "give it another primary key, or set 'scan.startup.mode' = 'latest-offset'";
-            let parts = connection.rows::<3>(&format!(
-                "SELECT column_name, sub_part, collation FROM information_schema.statistics WHERE {of_table} AND index_name = 'PRIMARY' \
-                 ORDER BY seq_in_index"
-            ))?;
-            let Some([.., first_direction]) = parts.first() else { return Err(refuse("has no primary key", hint)) };
+        let index = if needs_key {
+            let hint = "add one, or a unique key of NOT NULL columns; or set 'scan.startup.mode' = 'latest-offset'";
+            let index =
+                Index::keys(connection, &of_table)?.into_values().next().ok_or_else(|| refuse("has no primary key", hint))?;
+            key = index.parts.iter().map(|part| find(&part.column)).collect::<Attempt<_>>()?;
+            Some(index)
+        } else {
+            None
+        };
 
-            for [name, prefix, direction] in &parts {
-                let column = find(name)?;
-                let is_unordered = matches!(column.kind.as_str(), "enum" | "set" | "float" | "double" | "bit" | "time");
-                if is_unordered || !prefix.is_empty() || direction != first_direction {
-                    return Err(refuse(&format!("cannot be read in chunks by its key's column '{name}'"), hint));
-                }
-                key.push(columns.iter().position(|other| other.name == column.name).unwrap_or(columns.len()));
-                columns.extend((key.last() == Some(&columns.len())).then_some(column));
+        for column in &key {
+            if columns.iter().all(|other| other.name != column.name) {
+                columns.push(column.clone());
             }
         }
 
@@ -218,10 +155,33 @@ impl Description {
             let why = format!("has the column '{}' in the unsupported character set {}", column.name, column.charset);
             column.form().ok_or_else(|| refuse(&why, "convert the column to utf8mb4, or don't read it"))
         };
-        Ok(Self { forms: columns.iter().map(form).collect::<Attempt<_>>()?, columns, key, lists })
+        let forms = columns.iter().map(form).collect::<Attempt<_>>()?;
+        let description = Self { columns, forms, lists, ..Self::default() };
+        Ok(match index {
+            Some(index) => description.ordered_by(index, key),
+            None => description,
+        })
     }
 
-    /// The columns of a [`Row`].
+    /// `key` has the columns of the index.
+    fn ordered_by(mut self, index: Index, key: Vec<Column>) -> Self {
+        let mut forms = self.forms.to_vec();
+        let mut cells = Vec::new();
+        for column in key {
+            let cell = if column.has_labels() {
+                self.numbered.push(column.name.clone());
+                forms.push(Form::Number);
+                forms.len() - 1
+            } else {
+                self.names().take_while(|name| *name != column.name).count()
+            };
+            cells.push((column, cell, forms[cell]));
+        }
+
+        Self { forms: forms.into(), order: Order::new(index, cells), ..self }
+    }
+
+    /// The columns of a [`Row`](crate::rows::Row).
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.columns.iter().map(|column| column.name.as_str())
     }
@@ -232,34 +192,13 @@ impl Description {
         read.map(|column| (column.name.to_lowercase(), column.full_type.clone())).collect()
     }
 
-    /// See [`crate::offset::TableOffset::order`].
-    pub fn order(&self) -> Vec<String> {
-        self.key.iter().map(|at| format!("{} {}", self.columns[*at].name, self.columns[*at].collation)).collect()
-    }
-
-    pub fn key_of(&self, row: &Row) -> Key {
-        self.key.iter().map(|at| self.columns[*at].literal(self.forms[*at], row.cell(*at).unwrap_or_default())).collect()
-    }
-
-    /// The query for the rows that follow the key `last`.
-    pub fn select(&self, settings: &Settings, last: Option<&Key>, rows: usize) -> String {
-        let key = Vec::from_iter(self.key.iter().map(|at| identifier(&self.columns[*at].name)));
-        // A comparison of whole rows would not use the index.
-        let follows = key.iter().zip(last.map_or(&[][..], Vec::as_slice)).rfold(None, |rest, (column, value)| match rest {
-            Some(rest) => Some(format!("({column} > {value} OR {column} = {value} AND {rest})")),
-            None => Some(format!("{column} > {value}")),
-        });
-
-        format!(
-            "SELECT {} FROM {} FORCE INDEX (PRIMARY) WHERE {} ORDER BY {} LIMIT {rows}",
-            Vec::from_iter(self.columns.iter().map(Column::expression)).join(", "),
-            quoted_name(settings),
-            follows.as_deref().unwrap_or("TRUE"),
-            key.join(", ")
-        )
+    /// The select list for the cells of a row.
+    pub fn cells(&self) -> String {
+        let numbers = self.numbered.iter().map(|name| format!("CAST({} AS UNSIGNED)", identifier(name)));
+        Vec::from_iter(self.columns.iter().map(Column::expression).chain(numbers)).join(", ")
     }
 }
 
-fn quoted_name(settings: &Settings) -> String {
+pub fn quoted_name(settings: &Settings) -> String {
     format!("{}.{}", identifier(&settings.database), identifier(&settings.table))
 }

@@ -1,6 +1,6 @@
 //! Lists tables with their columns, for `tiderace schema`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema};
@@ -8,8 +8,11 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::{timestamp, timestamp_ltz, with_time_digits};
 use tiderace_connect::connect::{ListedTable, Options, TableDescription};
 
+use crate::catalog::Variables;
 use crate::client::{Attempt, Connection, Server, identifier, literal};
 use crate::jdbc::url::{Address, TableName};
+use crate::key::Index;
+use crate::options::{ALLOW_CASCADES, refuses_cascades};
 use crate::rows::Form;
 
 /// The most columns of all tables together.
@@ -18,12 +21,19 @@ const COLUMNS_MAX: usize = 1_000_000;
 /// The table's name, then the column's name, type, full type, precision, scale, character set, nullability and expression.
 type Row = [String; 9];
 
+/// What tables are listed for.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Jdbc,
+    Capture { refuses_cascades: bool },
+}
+
 pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     let Address { server, database, .. } = Address::read(options)?;
     let named = options.contains("table-name").then(|| TableName::read(options, "table-name", &database)).transpose()?;
     let listed = named.as_ref().map_or(&database, |named| &named.database);
 
-    let mut tables = list(&server, listed, named.as_ref().map(|named| named.table.as_str()), false)?;
+    let mut tables = list(&server, listed, named.as_ref().map(|named| named.table.as_str()), Purpose::Jdbc)?;
     for table in &mut tables {
         table.namespace = (*listed != database).then(|| listed.clone());
         let parts = Vec::from_iter(table.namespace.iter().chain([&table.name]).map(|part| quoted(part)));
@@ -34,11 +44,15 @@ pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
 }
 
 pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
-    let mut tables = list(&Server::read(options)?, options.required("database-name")?, options.text("table-name"), true)?;
+    let purpose = Purpose::Capture { refuses_cascades: refuses_cascades(options)? };
+    let mut tables = list(&Server::read(options)?, options.required("database-name")?, options.text("table-name"), purpose)?;
     for table in &mut tables {
         table.options = vec![("table-name".to_owned(), table.name.clone())];
         if table.description.primary_key.is_empty() {
-            table.description.notes.push("a snapshot needs a primary key; add one".to_owned());
+            table
+                .description
+                .notes
+                .push("a snapshot needs a primary key, or a unique key of NOT NULL columns; add one".to_owned());
         }
     }
     Ok(tables)
@@ -49,12 +63,12 @@ fn quoted(name: &str) -> String {
     if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) { name.to_owned() } else { identifier(name) }
 }
 
-fn list(server: &Server, database: &str, table: Option<&str>, is_capture: bool) -> Result<Vec<ListedTable>> {
+fn list(server: &Server, database: &str, table: Option<&str>, purpose: Purpose) -> Result<Vec<ListedTable>> {
     let read = || -> Attempt<_> {
         let mut connection = Connection::open(server, &Arc::default())?;
         // Fails for a database that doesn't exist, which would otherwise look empty.
         connection.execute(&format!("USE {}", identifier(database)))?;
-        tables(&mut connection, database, table, is_capture)
+        tables(&mut connection, database, table, purpose)
     };
 
     match (read().map_err(|fault| fault.diagnose(server))?, table) {
@@ -67,23 +81,24 @@ fn list(server: &Server, database: &str, table: Option<&str>, is_capture: bool) 
 }
 
 /// Without a `name`: all but views and our own tables.
-fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_capture: bool) -> Attempt<Vec<ListedTable>> {
+fn tables(connection: &mut Connection, database: &str, name: Option<&str>, purpose: Purpose) -> Attempt<Vec<ListedTable>> {
     let of_name = name.map(|name| format!("AND table_name = {}", literal(name))).unwrap_or_default();
-    let chosen = format!("WHERE table_schema = {} {of_name}", literal(database));
-    let engines = connection.rows(&format!("SELECT table_name, engine, create_time FROM information_schema.tables {chosen}"))?;
+    let chosen = format!("table_schema = {} {of_name}", literal(database));
+    let engines =
+        connection.rows(&format!("SELECT table_name, engine, create_time FROM information_schema.tables WHERE {chosen}"))?;
     let engines = HashMap::<_, _>::from_iter(engines.into_iter().map(|[table, engine, defined]| (table, (engine, defined))));
 
-    let mut keys = HashMap::<_, Vec<_>>::new();
-    for [table, column] in connection.rows(&format!(
-        "SELECT table_name, column_name FROM information_schema.statistics {chosen} AND index_name = 'PRIMARY' ORDER BY seq_in_index"
-    ))? {
-        keys.entry(table).or_default().push(column);
-    }
+    let is_capture = purpose != Purpose::Jdbc;
+    let mut keys = if is_capture { Index::keys(connection, &chosen)? } else { Index::primary_keys(connection, &chosen)? };
+    let cascading = match purpose {
+        Purpose::Capture { refuses_cascades: true } => with_hidden_cascades(connection, database)?,
+        _ => HashSet::new(),
+    };
 
     let mut rows: Vec<Row> = connection.rows(&format!(
         "SELECT table_name, column_name, data_type, column_type, numeric_precision, coalesce(numeric_scale, datetime_precision), \
            character_set_name, is_nullable, left(generation_expression, 1) \
-         FROM information_schema.columns {chosen} ORDER BY ordinal_position LIMIT {}",
+         FROM information_schema.columns WHERE {chosen} ORDER BY ordinal_position LIMIT {}",
         COLUMNS_MAX + 1
     ))?;
 
@@ -102,14 +117,33 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
         }
 
         let mut description = description(columns, defined, is_capture);
-        description.primary_key = keys.remove(table).unwrap_or_default();
+        description.primary_key = keys.remove(table).into_iter().flat_map(|index| index.parts).map(|part| part.column).collect();
         if is_capture && engine != "InnoDB" {
             description.notes.push("only InnoDB tables can be captured".to_owned());
+        }
+        if cascading.contains(table) {
+            description.notes.push(format!(
+                "a foreign key with CASCADE or SET NULL changes its rows, which the server doesn't log; if that never takes effect, \
+                 set '{ALLOW_CASCADES}' = 'true'"
+            ));
         }
         tables.push(ListedTable::new(table.clone(), description));
     }
 
     Ok(tables)
+}
+
+/// The tables whose rows a foreign key changes without a trace in the log.
+fn with_hidden_cascades(connection: &mut Connection, database: &str) -> Attempt<HashSet<String>> {
+    let mut tables = connection.rows(&format!(
+        "SELECT table_name FROM information_schema.referential_constraints WHERE constraint_schema = {} \
+         AND (update_rule IN ('CASCADE', 'SET NULL') OR delete_rule IN ('CASCADE', 'SET NULL'))",
+        literal(database)
+    ))?;
+    if !tables.is_empty() && !Variables::read(connection)?.hides_cascades() {
+        tables.clear();
+    }
+    Ok(tables.into_iter().map(|[table]| table).collect())
 }
 
 /// `defined` is the time at which the table was created or last altered.

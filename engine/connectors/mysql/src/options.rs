@@ -137,6 +137,11 @@ pub fn is_upsert(options: &Options) -> bool {
     matches!(options.choice(CHANGELOG, CHANGELOGS), Ok(Some("upsert"))) || start(options).is_ok_and(|start| !start.has_snapshot())
 }
 
+/// Whether a table whose rows a foreign key changes must be refused.
+pub fn refuses_cascades(options: &Options) -> Result<bool> {
+    Ok(start(options)? != Start::Snapshot && !options.bool(ALLOW_CASCADES)?.unwrap_or(false))
+}
+
 impl Settings {
     pub fn read(table: &TableSpec<'_>) -> Result<Self> {
         let options = table.options;

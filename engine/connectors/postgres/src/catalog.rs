@@ -22,7 +22,7 @@ pub struct Attribute {
     /// What follows `::` to make a text compare as the column does: type and collation. Without a length, which would cut or round.
     pub cast: String,
     pub is_generated: bool,
-    /// Its position in the primary key.
+    /// Its position in the table's [key](key_index).
     #[serde(rename = "key_place")]
     pub key_index: Option<usize>,
     /// Its `attnum`, which no other column of the table ever gets. Older checkpoints have none.
@@ -33,17 +33,40 @@ pub struct Attribute {
     pub form: TextForm,
 }
 
+/// A subquery for the index that identifies the rows of `table`, an expression for an OID: the primary key, or else a unique key of
+/// `NOT NULL` columns that compares as they do. It has the columns of `pg_index`, and the `numbers` of the key's attributes.
+pub fn key_index(table: &str) -> String {
+    format!(
+        "(SELECT i.*, (i.indkey::int2[])[0:i.indnkeyatts - 1] AS numbers FROM pg_index i \
+          WHERE i.indrelid = {table} AND i.indimmediate AND (i.indisprimary \
+            OR i.indisunique AND i.indisvalid AND NOT i.indisexclusion AND i.indpred IS NULL AND NOT EXISTS ( \
+              SELECT FROM generate_series(0, i.indnkeyatts - 1) part JOIN pg_opclass o ON o.oid = i.indclass[part] \
+                LEFT JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[part] \
+              WHERE (a.attnotnull AND a.attgenerated = '' AND a.attcollation = i.indcollation[part] AND o.opcdefault) IS NOT TRUE)) \
+          ORDER BY i.indisprimary DESC, i.indisreplident DESC, numbers LIMIT 1)"
+    )
+}
+
+/// A condition on `pg_class c`: that its replica identity is its [key](key_index).
+pub fn logs_key() -> String {
+    format!(
+        "EXISTS (SELECT FROM {} own WHERE c.relreplident = 'd' AND own.indisprimary \
+           OR c.relreplident = 'i' AND own.indisreplident AND c.relkind = 'r' AND NOT c.relispartition)",
+        key_index("c.oid")
+    )
+}
+
 pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attribute>> {
     let rows = connection.rows(&format!(
         "SELECT attname, atttypid, atttypmod, \
            format_type(atttypid, -1) || coalesce(' COLLATE ' || nullif(attcollation, 0)::regcollation::text, ''), attgenerated, \
-           (SELECT place FROM pg_constraint, unnest(conkey) WITH ORDINALITY k(number, place) \
-             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum), attnum, \
+           array_position((SELECT numbers FROM {key} own), attnum), attnum, \
            (WITH RECURSIVE inner_types(oid) AS (SELECT atttypid UNION \
                SELECT coalesce(nullif(typbasetype, 0), typelem) FROM inner_types JOIN pg_type USING (oid)) \
              SELECT bool_or(oid = {PADDED_TEXT}) FROM inner_types), \
            (SELECT typdelim FROM pg_type WHERE oid = atttypid) \
-         FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
+         FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum",
+        key = key_index(&table.to_string())
     ))?;
 
     let attribute = |[name, kind, modifier, cast, generated, place, number, padded, delimiter]: [String; 9]| {

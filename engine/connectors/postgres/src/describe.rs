@@ -7,6 +7,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::{TIME_DIGITS_MAX, timestamp, timestamp_ltz, with_time_digits};
 use tiderace_connect::connect::{ListedTable, Options, ReadTable, TableChange, TableDescription, jdbc};
 
+use crate::catalog::{key_index, logs_key};
 use crate::cdc::{ONLY_OWN_ROWS, Offset};
 use crate::connection::{Connection, identifier, literal, parsed};
 use crate::fault::{PgResult, Stop};
@@ -26,7 +27,7 @@ const ALL_TABLES: &str = "relkind IN ('r', 'p') AND NOT relispartition AND nspna
 const IS_GRANTED: &str = "(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT, INSERT'))";
 
 /// Its fields are the columns of [`query`].
-type Row = [String; 15];
+type Row = [String; 17];
 
 pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     if let Some(list) = jdbc::for_mysql(options)?.and_then(|mysql| mysql.lister()) {
@@ -110,20 +111,24 @@ fn query(condition: &str) -> String {
              relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS has_children, \
              relreplident = 'f' AND (relkind <> 'p' OR \
              NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) JOIN pg_class p ON p.oid = relid WHERE isleaf AND p.relreplident <> 'f') \
-           ) AS logs_old_rows FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {condition}), \
+           ) AS logs_old_rows, {logs_key} AS logs_key, own.indisprimary, own.numbers \
+           FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN LATERAL {key} own ON true WHERE {condition}), \
          types(rel, number, kind, modifier, dimensions) AS ( \
            SELECT attrelid, attnum, atttypid, atttypmod, 0 FROM pg_attribute JOIN chosen ON chosen.oid = attrelid \
              WHERE attnum > 0 AND NOT attisdropped \
            UNION ALL SELECT rel, number, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
              greatest(modifier, typtypmod), dimensions + (typtype <> 'd')::int \
              FROM types JOIN pg_type t ON t.oid = kind WHERE {is_wrapper}) \
-         SELECT nspname, relname, is_visible, logs_old_rows, rel, relnatts, relpersistence, has_children, attname, \
+         SELECT nspname, relname, is_visible, logs_old_rows, rel, relnatts, relpersistence, has_children, logs_key, indisprimary, \
+           attname, \
            CASE WHEN typnamespace = 'pg_catalog'::regnamespace THEN typname END, modifier, \
            CASE WHEN dimensions > 0 THEN greatest(dimensions, attndims) ELSE 0 END, attnotnull, attgenerated, \
-           (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = rel AND contype = 'p' AND NOT condeferrable) \
+           array_position(numbers, attnum) \
          FROM types JOIN pg_type t ON t.oid = kind AND NOT {is_wrapper} JOIN chosen ON chosen.oid = rel \
            JOIN pg_attribute ON attrelid = rel AND attnum = number \
          ORDER BY nspname, relname, attnum LIMIT {COLUMNS_MAX} + 1",
+        key = key_index("c.oid"),
+        logs_key = logs_key(),
         is_wrapper = "(typtype = 'd' OR typinput = 'array_in'::regproc)"
     )
 }
@@ -166,14 +171,17 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
     }
 
     key.sort();
-    let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, has_children, ..] = &columns[0];
+    let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, has_children, logs_key, is_primary, ..] =
+        &columns[0];
     let identity = [("tiderace.table-id", oid), ("tiderace.columns-ever", columns_ever)];
     let columns = Schema::new(fields).with_metadata(identity.map(|(key, value)| (key.to_owned(), value.clone())).into());
     let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(columns)));
     table.namespace = (is_visible != "t").then(|| schema.clone());
 
     let description = &mut table.description;
-    description.primary_key = key.into_iter().map(|(_, name)| name).collect();
+    if is_capture || is_primary == "t" {
+        description.primary_key = key.into_iter().map(|(_, name)| name).collect();
+    }
 
     if is_capture {
         description.unsupported = generated;
@@ -182,9 +190,14 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         table.options.extend((has_children == "t").then(|| (ONLY_OWN_ROWS.to_owned(), "true".to_owned())));
 
         if description.primary_key.is_empty() {
-            description.notes.push("a snapshot needs a primary key that is not deferrable; add one".to_owned());
+            description.notes.push(
+                "a snapshot needs a primary key that is not deferrable, or a unique key of NOT NULL columns; add one".to_owned(),
+            );
         } else if persistence != "p" {
             description.notes.push("only logged tables can be captured".to_owned());
+        } else if [is_primary, logs_old_rows, logs_key].iter().all(|flag| *flag != "t") {
+            let remedy = "run ALTER TABLE … REPLICA IDENTITY FULL, or USING INDEX with its unique key";
+            description.notes.push(format!("it has no primary key, so the server doesn't log which rows change; {remedy}"));
         } else if logs_old_rows != "t" {
             table.options.push(("changelog-mode".to_owned(), "upsert".to_owned()));
         }

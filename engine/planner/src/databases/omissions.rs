@@ -1,20 +1,23 @@
 //! What a source has now, and its copy leaves out.
 
 use super::statement::DatabaseCopy;
-use super::tables::{CopiedDatabase, CopiedTable, Stage, name_in_target, obstacle};
+use super::tables::{CopiedDatabase, CopiedTable, Stage, name_in_target};
 use crate::connect::ListedTable;
 
 impl DatabaseCopy {
-    /// For each omission, the target's name in the job and a sentence. Tables that the statement excludes are none.
+    /// For each omission, the target's name in the job and a sentence. What the statement excludes is none.
     pub(crate) fn omissions(&self, database: &CopiedDatabase, listed: Vec<ListedTable>) -> Vec<(String, String)> {
         let mut omissions = Vec::new();
-        for table in listed.into_iter().filter(|table| self.includes(&table.full_name())) {
+        let of_migrations = self.migration_tables(&listed);
+        let is_meant = |table: &ListedTable| self.exclusions.includes(&table.full_name()) && !of_migrations.contains(&table.name);
+        for mut table in listed.into_iter().filter(is_meant) {
             let name = name_in_target(&table);
             let copied = database.tables.get(&name).filter(|copied| copied.stage == Stage::Copied && copied.is_of(&table));
+            self.exclusions.remove_columns(&mut table, &copied.map(CopiedTable::known_columns).unwrap_or_default());
             let sentences = match copied {
                 Some(copied) if !table.is_denied => self.omitted_columns(copied, table),
                 _ => {
-                    let why = obstacle(&table).unwrap_or("the job has not taken it up");
+                    let why = self.obstacle(&table).unwrap_or("the job has not taken it up");
                     vec![format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))]
                 }
             };

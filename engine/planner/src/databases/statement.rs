@@ -1,19 +1,19 @@
 //! The statement, which stands for a source, a sink and an INSERT for each table.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use regex::Regex;
-use sqlparser::ast::Ident;
 
+use super::exclusions::{Exclusions, whole};
 use super::tables::{CopiedDatabase, CopiedDatabases, CopiedTable, Stage};
 use crate::connect::jdbc::SCHEMA_EVOLUTION;
-use crate::connect::{Connectors, Options, Secrets};
+use crate::connect::{Connectors, ListedTable, Options, Secrets};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
 use crate::normalize;
 use crate::parse::ast::{Statement, StatementKind};
 use crate::parse::statement::catalog::CopyClause;
-use crate::parse::tokens::span_of;
 use crate::settings::roles::state_options;
 
 pub(crate) const BEHAVIOR: &str = "schema.change.behavior";
@@ -23,6 +23,8 @@ const TEXT_COLUMNS: &str = "columns.as-text";
 const TYPE_WIDENING: &str = "delta.enableTypeWidening";
 const COLUMN_MAPPING: &str = "delta.columnMapping.mode";
 const TABLE_PATH: &str = "table-path";
+const POSTGRES_NAME_BYTES_MAX: usize = 63;
+const MYSQL_NAME_LETTERS_MAX: usize = 64;
 /// The options that name one table.
 const OF_TABLE: [&str; 4] = ["connector", "table-name", "database-name", "catalog-table"];
 
@@ -81,8 +83,7 @@ pub(crate) struct DatabaseCopy {
     kind: TargetKind,
     /// On top of those of the target's catalog.
     sink_options: Options,
-    included: Option<Regex>,
-    excluded: Option<Regex>,
+    pub(super) exclusions: Exclusions,
     text_columns: Option<Regex>,
 }
 
@@ -120,8 +121,7 @@ impl DatabaseCopy {
                 .with(SCHEMA_EVOLUTION, "true")
                 .overridden_by(options)
                 .without(&[BEHAVIOR, TEXT_COLUMNS]),
-            included: clause.included.as_ref().map(pattern).transpose()?,
-            excluded: clause.excluded.as_ref().map(pattern).transpose()?,
+            exclusions: Exclusions::new(clause)?,
             text_columns: options.parsed(TEXT_COLUMNS, "a regular expression for table.column", |text| whole(text).ok())?,
             source,
             target,
@@ -167,9 +167,20 @@ impl DatabaseCopy {
         format!("{} {:?}\n", self.key(), state_options(&self.source_options))
     }
 
-    pub(super) fn includes(&self, table: &str) -> bool {
-        self.included.as_ref().is_none_or(|pattern| pattern.is_match(table))
-            && !self.excluded.as_ref().is_some_and(|pattern| pattern.is_match(table))
+    /// The tables that are listed only because a migration is running.
+    pub(super) fn migration_tables(&self, listed: &[ListedTable]) -> BTreeSet<String> {
+        let is_mysql = self.source_options.text("connector") == Some(MYSQL_CDC);
+        if is_mysql { self.exclusions.of_migrations(listed) } else { BTreeSet::new() }
+    }
+
+    /// Whether the sink can create a table or a column of this name.
+    pub(super) fn accepts_name(&self, name: &str) -> bool {
+        let fits = match self.kind {
+            TargetKind::Postgres => name.len() <= POSTGRES_NAME_BYTES_MAX,
+            TargetKind::Mysql => name.chars().count() <= MYSQL_NAME_LETTERS_MAX,
+            TargetKind::Iceberg | TargetKind::Delta => true,
+        };
+        fits || matches!(self.sink_options.bool(SCHEMA_EVOLUTION), Ok(Some(false)))
     }
 
     /// The type by which the job knows a column. Text holds any value that the target has no type for.
@@ -267,17 +278,4 @@ impl DatabaseCopy {
 /// Quotes even a plain name, which keeps its letter case.
 fn exact(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-fn whole(pattern: &str) -> Result<Regex, regex::Error> {
-    // Checked alone, as it could otherwise close the group.
-    Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")))
-}
-
-fn pattern(text: &Ident) -> Result<Regex> {
-    whole(&text.value).map_err(|error| {
-        let why = error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
-        Diagnostic::new(Code::InvalidArgument, format!("'{}' is not a regular expression: {why}", text.value))
-            .at(span_of(text.span))
-    })
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::exclusions::{ExcludedColumns, KnownColumns};
 use super::statement::{BEHAVIOR, Behavior, DatabaseCopy};
 use crate::connect::{ListedTable, TableChange};
 use crate::error::{Code, Diagnostic, Result};
@@ -17,8 +18,10 @@ const GONE_MAX: usize = 10_000;
 const TABLE_ID: &str = "tiderace.table-id";
 const COLUMNS_EVER: &str = "tiderace.columns-ever";
 const DEFINED: &str = "tiderace.defined";
+/// A change that the statement has asked for.
+const OTHER_EXCLUSIONS: &str = "has other excluded columns";
 /// How many tables a message names.
-const NAMED_MAX: usize = 5;
+const NAMED_MAX: usize = 100;
 
 /// By [`DatabaseCopy::key`].
 pub(crate) type CopiedDatabases = BTreeMap<String, CopiedDatabase>;
@@ -44,6 +47,8 @@ pub(super) struct CopiedTable {
     pub defined: Option<String>,
     /// Dropped columns, which the target gets NULL for.
     pub cleared: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub excluded: ExcludedColumns,
     pub stage: Stage,
 }
 
@@ -72,6 +77,13 @@ pub(crate) struct Consequences {
 pub(crate) type AskHistory<'a> = &'a dyn Fn(Vec<(&str, Vec<&str>)>) -> Result<Vec<TableChange>>;
 
 impl CopiedTable {
+    pub(super) fn known_columns(&self) -> KnownColumns<'_> {
+        KnownColumns {
+            copied: Some(self.columns.iter().map(|(name, _)| name.as_str()).collect()),
+            excluded: self.excluded.clone(),
+        }
+    }
+
     /// Its name in patterns, given that in the target.
     fn full_name(&self, name: &str) -> String {
         let own = self.options.iter().find(|(key, _)| key == "table-name").map_or(name, |(_, own)| own);
@@ -110,63 +122,14 @@ impl DatabaseCopy {
     pub(crate) fn follow(
         &self,
         before: Option<&CopiedDatabase>,
-        mut listed: Vec<ListedTable>,
+        listed: Vec<ListedTable>,
         is_requested: &dyn Fn(&str) -> bool,
         ask: AskHistory<'_>,
         out: &mut Consequences,
     ) -> Result<CopiedDatabase> {
         let old = |name: &str| before.and_then(|before| before.tables.get(name));
-        let mut now = CopiedDatabase::default();
-        let mut existing = BTreeSet::new();
-        let mut refused = Vec::new();
-
-        // A new warning restarts the job, so this one doesn't name the tables, which others may create all the time.
-        if listed.iter().any(|table| table.is_denied && self.includes(&table.full_name())) {
-            now.warnings.push(format!(
-                "some tables of `{}` are not copied, as the user may not read them; `tiderace verify` names them. \
-                 Grant SELECT on them, or leave them out with EXCLUDING TABLE",
-                self.source
-            ));
-        }
-        listed.retain(|table| !table.is_denied);
-
-        // A job's names are case-insensitive.
-        let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
-        let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
-
-        // Of two tables with one name in the target, the earlier keeps it.
-        let known =
-            BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
-        listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
-
-        for table in listed {
-            let name = name_in_target(&table);
-            existing.insert(name.clone());
-            if !self.includes(&table.full_name()) {
-                continue;
-            }
-
-            let was_copied = old(&name).is_some_and(|old| old.stage == Stage::Copied);
-            let mut is_taken =
-                || now.tables.contains_key(&name) || *spellings.entry(name.to_lowercase()).or_insert(name.clone()) != name;
-            match obstacle(&table)
-                .or_else(|| is_taken().then_some("another table has its name in the target, in some letter case"))
-            {
-                Some(why) if before.is_none() || was_copied && !now.tables.contains_key(&name) => {
-                    refused.push(format!("`{}`: {why}", table.full_name()));
-                }
-                Some(why) => now.warnings.push(format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))),
-                None => {
-                    let skipped = Some(table.description.unsupported.join(", ")).filter(|names| !names.is_empty());
-                    now.warnings.extend(
-                        skipped.map(|names| format!("these columns of `{}` are not copied: {names}", self.source.of(&name))),
-                    );
-                    now.tables.insert(name, self.copied(table));
-                }
-            }
-        }
-
-        self.check(&now, &refused)?;
+        let existing = BTreeSet::from_iter(listed.iter().filter(|table| !table.is_denied).map(name_in_target));
+        let mut now = self.select(before, listed, &existing)?;
         let Some(before) = before else { return Ok(now) };
 
         let is_requested = |name: &str| is_requested(&self.source.of(name)) || is_requested(&self.target.of(name));
@@ -174,7 +137,7 @@ impl DatabaseCopy {
         let history = |name: &str| histories.get(name).copied().unwrap_or(TableChange::Unknown);
         for (name, table) in &mut now.tables {
             if let Some(change) = self.change(name, (old(name), table), history(name), is_requested(name), out)? {
-                self.note(name, change, is_requested(name), out)?;
+                self.note(name, change, is_requested(name) || change == OTHER_EXCLUSIONS, out)?;
             }
         }
 
@@ -186,7 +149,7 @@ impl DatabaseCopy {
             });
 
             if old.stage == Stage::Copied {
-                let is_excluded = existing.contains(name) || !self.includes(&old.full_name(name));
+                let is_excluded = existing.contains(name) || !self.exclusions.includes(&old.full_name(name));
                 if !is_excluded && !matches!(history(name), TableChange::Unknown | TableChange::Dropped) {
                     let message = format!("table `{}` was not dropped, but can no longer be read", self.source.of(name));
                     let hint = "grant SELECT on it again, or leave it out with EXCLUDING TABLE";
@@ -201,6 +164,118 @@ impl DatabaseCopy {
         Ok(now)
     }
 
+    /// Those of the `listed` tables that the statement means and the job can copy. `existing` has the names of all in the target.
+    fn select(
+        &self,
+        before: Option<&CopiedDatabase>,
+        mut listed: Vec<ListedTable>,
+        existing: &BTreeSet<String>,
+    ) -> Result<CopiedDatabase> {
+        let earlier = || before.into_iter().flat_map(|before| &before.tables);
+        let mut now = CopiedDatabase::default();
+        let mut refused = Vec::new();
+        let mut matched = Vec::new();
+
+        // A new warning restarts the job, so this one doesn't name the tables, which others may create all the time.
+        if listed.iter().any(|table| table.is_denied && self.exclusions.includes(&table.full_name())) {
+            now.warnings.push(format!(
+                "some tables of `{}` are not copied, as the user may not read them; `tiderace verify` names them. \
+                 Grant SELECT on them, or leave them out with EXCLUDING TABLE",
+                self.source
+            ));
+        }
+        listed.retain(|table| !table.is_denied);
+
+        // A job's names are case-insensitive.
+        let in_use = earlier().filter(|(_, table)| table.stage != Stage::Gone);
+        let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
+
+        // Of two tables with one name in the target, the earlier keeps it.
+        let known = BTreeSet::from_iter(earlier().filter_map(|(_, old)| old.id.as_ref()));
+        listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
+
+        // A new table may be one of these under another name.
+        let missing = earlier().filter(|(name, old)| old.stage == Stage::Copied && !existing.contains(*name));
+        let of_missing = KnownColumns { copied: None, excluded: missing.flat_map(|(_, old)| old.excluded.clone()).collect() };
+        let of_migrations = self.migration_tables(&listed);
+
+        for mut table in listed {
+            let name = name_in_target(&table);
+            let full_name = table.full_name();
+            let old = before.and_then(|before| before.tables.get(&name)).filter(|old| old.stage == Stage::Copied);
+            if !self.exclusions.includes(&full_name) || old.is_none() && of_migrations.contains(&table.name) {
+                continue;
+            }
+
+            let excluded =
+                self.exclusions.remove_columns(&mut table, old.map(CopiedTable::known_columns).as_ref().unwrap_or(&of_missing));
+            matched.extend(excluded.values().cloned());
+
+            let mut is_taken =
+                || now.tables.contains_key(&name) || *spellings.entry(name.to_lowercase()).or_insert(name.clone()) != name;
+            match self
+                .obstacle(&table)
+                .or_else(|| is_taken().then_some("another table has its name in the target, in some letter case"))
+            {
+                Some(why) if before.is_none() || old.is_some() && !now.tables.contains_key(&name) => {
+                    refused.push(format!("`{full_name}`: {why}"));
+                }
+                Some(why) => now.warnings.push(format!("table `{}` is not copied: {why}", self.source.of(&full_name))),
+                None => {
+                    now.warnings.extend(self.column_warnings(&table, &excluded));
+                    now.tables.insert(name, CopiedTable { excluded, ..self.copied(table) });
+                }
+            }
+        }
+
+        let unused = self.exclusions.unused(&matched);
+        now.warnings
+            .extend(unused.map(|text| format!("EXCLUDING COLUMN '{text}' matches no `table.column` of `{}`", self.source)));
+        self.check(&now, &refused)?;
+        Ok(now)
+    }
+
+    /// Names the columns that are left out although no pattern matches them.
+    fn column_warnings(&self, table: &ListedTable, excluded: &ExcludedColumns) -> Vec<String> {
+        let name = self.source.of(&name_in_target(table));
+        let skipped = Some(table.description.unsupported.join(", ")).filter(|names| !names.is_empty());
+        let mut warnings = Vec::from_iter(skipped.map(|names| format!("these columns of `{name}` are not copied: {names}")));
+
+        for (column, matched) in
+            excluded.iter().filter(|(column, matched)| **matched != format!("{}.{column}", table.full_name()))
+        {
+            warnings.push(format!(
+                "column `{column}` of `{name}` is not copied, as it may be the excluded `{matched}` under a new name. Exclude the new \
+                 name too; or, to copy it, stop excluding the old one"
+            ));
+        }
+        warnings
+    }
+
+    /// Why a table can't be copied, once its excluded columns are removed.
+    pub(super) fn obstacle<'a>(&self, table: &'a ListedTable) -> Option<&'a str> {
+        let description = &table.description;
+        let columns = Vec::from_iter(description.schema.fields().iter().map(|column| column.name()));
+        if table.is_denied {
+            Some("the user may not read it")
+        } else if description.primary_key.is_empty() {
+            Some("it has no primary key")
+        } else if let Some(note) = description.notes.first() {
+            Some(note)
+        } else if description.primary_key.iter().any(|column| description.unsupported.contains(column)) {
+            Some("its primary key has a column that cannot be read")
+        } else if description.primary_key.iter().any(|column| !columns.contains(&column)) {
+            Some("its primary key has an excluded column")
+        } else if BTreeSet::from_iter(columns.iter().map(|column| column.to_lowercase())).len() < columns.len() {
+            Some("the names of two columns differ only in letter case")
+        } else if !self.accepts_name(&name_in_target(table)) || !columns.iter().all(|column| self.accepts_name(column)) {
+            Some("its name or that of a column is too long for the target")
+        } else {
+            // The names of a plan's nodes end in '#' and a number.
+            table.full_name().contains('#').then_some("its name has a '#'")
+        }
+    }
+
     /// Asks about the tables whose targets could lose rows because of what a listing only suggests.
     fn histories<'a>(
         &self,
@@ -211,7 +286,7 @@ impl DatabaseCopy {
     ) -> Result<BTreeMap<&'a str, TableChange>> {
         let is_unclear = |name: &str, old: &CopiedTable| match now.tables.get(name) {
             Some(new) => new.id.is_none() && (new.defined != old.defined || new.columns != old.columns),
-            None => self.behavior == Behavior::Evolve && self.includes(&old.full_name(name)),
+            None => self.behavior == Behavior::Evolve && self.exclusions.includes(&old.full_name(name)),
         };
         let copied = before.tables.iter().filter(|(_, old)| old.stage == Stage::Copied);
         let unclear = copied.filter(|(name, old)| is_unclear(name, old) && !is_requested(name));
@@ -313,7 +388,9 @@ impl DatabaseCopy {
             return Ok(Some("was altered, and is read again"));
         }
 
-        Ok((new.columns.len() < old.columns.len()).then_some("has lost a column"))
+        let has_lost_column =
+            old.columns.iter().any(|column| !new.columns.contains(column) && !new.excluded.contains_key(&column.0));
+        Ok(has_lost_column.then_some("has lost a column").or((new.excluded != old.excluded).then_some(OTHER_EXCLUSIONS)))
     }
 
     fn note(&self, name: &str, change: &str, is_accepted: bool, out: &mut Consequences) -> Result<()> {
@@ -330,24 +407,4 @@ impl DatabaseCopy {
 
 pub(super) fn name_in_target(table: &ListedTable) -> String {
     table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name))
-}
-
-/// Why a table can't be copied.
-pub(super) fn obstacle(table: &ListedTable) -> Option<&str> {
-    let description = &table.description;
-    let columns = table.description.schema.fields();
-    if table.is_denied {
-        Some("the user may not read it")
-    } else if description.primary_key.is_empty() {
-        Some("it has no primary key")
-    } else if let Some(note) = description.notes.first() {
-        Some(note)
-    } else if description.primary_key.iter().any(|column| description.unsupported.contains(column)) {
-        Some("its primary key has a column that cannot be read")
-    } else if BTreeSet::from_iter(columns.iter().map(|column| column.name().to_lowercase())).len() < columns.len() {
-        Some("the names of two columns differ only in letter case")
-    } else {
-        // The names of a plan's nodes end in '#' and a number.
-        table.full_name().contains('#').then_some("its name has a '#'")
-    }
 }

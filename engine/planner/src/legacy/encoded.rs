@@ -173,7 +173,8 @@ fn decode_index(view: &[Ident], create: CreateTable) -> CreateIndex {
     CreateIndex { name: comment, if_not_exists, view: view.to_vec().into(), columns: primary_key, span }
 }
 
-/// For `AS DATABASE`, the partition columns are the source's name and the hint, and the key has the two patterns.
+/// For `AS DATABASE`, the partition columns are the source's name and the hint, and the key has the patterns: two for tables, and
+/// those for columns.
 fn encode_catalog(statement: CatalogStatement, span: Span) -> CreateTable {
     let CatalogStatement { action, mut name, if_not_exists, comment, options, copy } = statement;
     let marker = ACTIONS.into_iter().find(|(own, _)| *own == action).map_or("", |(_, marker)| marker);
@@ -183,16 +184,17 @@ fn encode_catalog(statement: CatalogStatement, span: Span) -> CreateTable {
     if let Some(copy) = copy {
         create.partitioned_by = copy.source.into_iter().chain(copy.hint).collect();
         create.primary_key = [copy.included, copy.excluded].map(|pattern| pattern.unwrap_or_else(|| Ident::new(""))).into();
+        create.primary_key.extend(copy.excluded_columns);
     }
     create
 }
 
 fn decode_catalog(action: Action, name: &[Ident], create: CreateTable) -> CatalogStatement {
     let CreateTable { if_not_exists, comment, options, primary_key, mut partitioned_by, .. } = create;
-    let copy = <[Ident; 2]>::try_from(primary_key).ok().map(|patterns| {
-        let [included, excluded] = patterns.map(|pattern| pattern.quote_style.is_some().then_some(pattern));
+    let copy = primary_key.split_first_chunk::<2>().map(|(tables, columns)| {
+        let [included, excluded] = tables.clone().map(|pattern| pattern.quote_style.is_some().then_some(pattern));
         let hint = partitioned_by.pop_if(|part| options_hint::is_marker(part));
-        Box::new(CopyClause { source: partitioned_by, included, excluded, hint })
+        Box::new(CopyClause { source: partitioned_by, included, excluded, excluded_columns: columns.to_vec(), hint })
     });
     CatalogStatement { action, name: name.to_vec(), if_not_exists, comment, options, copy }
 }
@@ -276,7 +278,7 @@ mod tests {
             CREATE OR REPLACE TABLE stored AS SELECT 1;
             CREATE INDEX IF NOT EXISTS by_a ON db.v (a, b);
             CREATE CATALOG c COMMENT 'lake' WITH ('type' = 'iceberg');
-            CREATE DATABASE c.copy AS DATABASE shop.main INCLUDING ALL TABLES EXCLUDING TABLE 'tmp_.*' /*+ OPTIONS('a' = 'b') */;
+            CREATE DATABASE c.copy AS DATABASE shop.main INCLUDING ALL TABLES EXCLUDING TABLE 'tmp_.*' EXCLUDING COLUMN 't.a' /*+ OPTIONS('a' = 'b') */;
             USE CATALOG c;
             SHOW USER FUNCTIONS;
             CREATE FUNCTION twice(n INT) RETURNS INT RETURN 2 * n;

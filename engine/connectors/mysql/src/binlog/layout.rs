@@ -86,15 +86,15 @@ enum Stored {
 pub struct Layout {
     /// Each column of the table, and its place in a [`Row`] if it is read.
     columns: Vec<(Stored, Option<usize>)>,
+    /// For each column, the place of its number. Empty if there are none.
+    numbers: Vec<Option<usize>>,
     pub forms: Arc<[Form]>,
 }
 
 impl Layout {
     /// For rows with the columns `wanted`. An error is the end of a sentence that begins with the table.
     pub fn new(map: &TableMap<'_>, wanted: &[&str], charsets: &HashMap<usize, String>) -> Result<Self, String> {
-        let mut names = map.field(NAMES).ok_or("was changed while binlog_row_metadata was not FULL")?;
-        let names =
-            Vec::from_iter(std::iter::from_fn(|| names.counted()).map(|name| String::from_utf8_lossy(name).to_lowercase()));
+        let names = column_names(map)?;
         let stored =
             describe(map, charsets).filter(|stored| stored.len() == names.len()).ok_or("has a column of an unknown type")?;
         let (mut columns, forms): (Vec<_>, Vec<_>) = stored.into_iter().map(|(stored, form)| ((stored, None), form)).unzip();
@@ -104,7 +104,26 @@ impl Layout {
             columns[at].1 = Some(cell);
             forms[at].ok_or_else(|| format!("has an unsupported character set in its column '{name}'"))
         };
-        Ok(Self { forms: wanted.iter().enumerate().map(place).collect::<Result<_, String>>()?, columns })
+        Ok(Self { forms: wanted.iter().enumerate().map(place).collect::<Result<_, String>>()?, columns, numbers: Vec::new() })
+    }
+
+    /// Adds a cell for the number of each of these `ENUM` or `SET` columns.
+    pub fn with_numbers(mut self, map: &TableMap<'_>, numbered: &[String]) -> Result<Self, String> {
+        if numbered.is_empty() {
+            return Ok(self);
+        }
+
+        let names = column_names(map)?;
+        let mut forms = self.forms.to_vec();
+        self.numbers = vec![None; names.len()];
+        for name in numbered {
+            let at = names.iter().position(|other| *other == name.to_lowercase());
+            let at = at.filter(|at| matches!(self.columns[*at].0, Stored::Labels { .. }));
+            self.numbers[at.ok_or_else(|| format!("has rows in the log in which '{name}' has another type"))?] =
+                Some(forms.len());
+            forms.push(Form::Number);
+        }
+        Ok(Self { forms: forms.into(), ..self })
     }
 
     /// Reads the next row of an event.
@@ -119,11 +138,23 @@ impl Layout {
                     stored.write(Cursor(value), &mut row.bytes)?;
                     row.cells[*cell] = Some(start..row.bytes.len());
                 }
+
+                if let Some(Some(cell)) = self.numbers.get(at) {
+                    let start = row.bytes.len();
+                    text::digits(Cursor(value).little(value.len())?, 1, &mut row.bytes);
+                    row.cells[*cell] = Some(start..row.bytes.len());
+                }
             }
         }
 
         Some(())
     }
+}
+
+/// In lower case.
+fn column_names(map: &TableMap<'_>) -> Result<Vec<String>, String> {
+    let mut names = map.field(NAMES).ok_or("was changed while binlog_row_metadata was not FULL")?;
+    Ok(std::iter::from_fn(|| names.counted()).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect())
 }
 
 /// Each optional field lists only the columns of some types.

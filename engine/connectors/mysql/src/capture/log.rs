@@ -219,8 +219,10 @@ impl Log<'_, '_> {
         let [database, name] = [map.database, map.table].map(String::from_utf8_lossy);
         let tables =
             self.capture.tables.iter().enumerate().filter(|(_, table)| table.captured(self.variables).is_named(&database, &name));
-        let layouts =
-            tables.map(|(at, table)| (at, Layout::new(&map, &Vec::from_iter(table.description.names()), &self.charsets)));
+        let layouts = tables.map(|(at, table)| {
+            let layout = Layout::new(&map, &Vec::from_iter(table.description.names()), &self.charsets);
+            (at, layout.and_then(|layout| layout.with_numbers(&map, &table.description.numbered)))
+        });
         self.maps.insert(id, Rc::new(Mapped { body: body.to_vec(), layouts: layouts.collect() }));
         Ok(())
     }
@@ -268,7 +270,7 @@ impl Log<'_, '_> {
                 Some(catch_up) => {
                     catch_up.recent_bytes += if catch_up.is_recent { row.size() } else { 0 };
                     let is_recent = catch_up.is_recent && catch_up.recent_bytes <= self.capture.bytes_max;
-                    let key = table.description.key_of(row);
+                    let key = table.description.order.key_of(row);
                     let forms = layout.forms.clone();
                     table.undecided.push(Change { key, row: row.clone(), forms, weight, time_us: event.time_us, is_recent });
                 }

@@ -1,13 +1,13 @@
-//! Reads the tables in chunks, in the order of their primary keys, through a series of read views.
+//! Reads the tables in chunks, in the order of their keys, through a series of read views.
 
 use std::time::{Duration, Instant};
 
 use super::log::{self, CatchUp};
 use super::{Capture, Table};
 use crate::binlog::end_of_log;
-use crate::catalog::Variables;
-use crate::client::{Attempt, Connection, Fault};
-use crate::offset::Progress;
+use crate::catalog::{Description, Variables, quoted_name};
+use crate::client::{Attempt, Connection, Cursor, Fault};
+use crate::offset::{Key, Progress};
 use crate::options::Start;
 use crate::rows::Row;
 
@@ -79,38 +79,66 @@ fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Var
 fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, bytes_max: usize) -> Attempt<(usize, usize)> {
     let rows_max = rows_max.min(table.settings.chunk_rows);
     let last = if let Progress::Through(key) = &table.offset.progress { Some(key) } else { None };
-    connection.begin_query(&table.description.select(&table.settings, last, rows_max))?;
+    let order = &table.description.order;
+    let cells = table.description.cells();
+    let name = quoted_name(&table.settings);
+    let end = if order.needs_sort {
+        read_key(&table.description, connection, &order.select_end(&cells, &name, last, rows_max))?
+    } else {
+        None
+    };
+    connection.begin_query(&order.select(&cells, &name, last, end.as_ref(), rows_max))?;
 
     let mut row = Row::default();
     let mut rows = 0;
     let mut bytes = 0;
     let forms = table.description.forms.clone();
-    while let Some(mut cells) = connection.next_row()? {
+    while let Some(cells) = connection.next_row()? {
         if bytes >= bytes_max {
             continue;
         }
 
-        row.reset(forms.len());
-        for at in 0..forms.len() {
-            if let Some(cell) = cells.cell().ok_or(Fault::Malformed("row"))? {
-                row.cells[at] = Some(row.bytes.len()..row.bytes.len() + cell.len());
-                row.bytes.extend_from_slice(cell);
-            }
-        }
-
+        read_row(cells, forms.len(), &mut row)?;
         rows += 1;
         bytes += row.size();
-        if table.recent.is_empty() || !table.recent.contains_key(&table.description.key_of(&row)) {
+        if table.recent.is_empty() || !table.recent.contains_key(&table.description.order.key_of(&row)) {
             table.batches.push(&row, &forms, 1, 0)?;
         }
     }
 
     connection.execute(UNLOCK)?;
-    if rows < rows_max && bytes < bytes_max {
+    if rows == 0 && end.is_some() {
+        return Err(Fault::Malformed("order of keys"));
+    }
+
+    if rows < rows_max && bytes < bytes_max && end.is_none() {
         table.complete();
     } else {
-        table.offset_mut().progress = Progress::Through(table.description.key_of(&row));
+        table.offset_mut().progress = Progress::Through(table.description.order.key_of(&row));
     }
     table.emit_recent(connection)?;
     Ok((if bytes < bytes_max { 2 * rows } else { rows }, bytes))
+}
+
+/// The key of a query's only row.
+fn read_key(description: &Description, connection: &mut Connection, query: &str) -> Attempt<Option<Key>> {
+    connection.begin_query(query)?;
+    let mut row = Row::default();
+    let mut key = None;
+    while let Some(cells) = connection.next_row()? {
+        read_row(cells, description.forms.len(), &mut row)?;
+        key = Some(description.order.key_of(&row));
+    }
+    Ok(key)
+}
+
+fn read_row(mut cells: Cursor<'_>, count: usize, row: &mut Row) -> Attempt<()> {
+    row.reset(count);
+    for at in 0..count {
+        if let Some(cell) = cells.cell().ok_or(Fault::Malformed("row"))? {
+            row.cells[at] = Some(row.bytes.len()..row.bytes.len() + cell.len());
+            row.bytes.extend_from_slice(cell);
+        }
+    }
+    Ok(())
 }

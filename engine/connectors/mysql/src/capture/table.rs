@@ -91,7 +91,7 @@ impl Table {
         self.description = Description::read(connection, &self.settings, variables, has_rows, !self.offset.is_complete())?;
 
         let mut types = self.description.types(&self.settings);
-        let order = self.description.order();
+        let order = self.description.order.identity();
         if matches!(self.offset.progress, Progress::Through(_)) && self.offset.order != order {
             return Err(self.changed("has got another primary key or collation during its snapshot"));
         }
@@ -152,10 +152,9 @@ impl Table {
     /// Only the server knows its collations.
     fn are_passed(&self, connection: &mut Connection, keys: &[&Key]) -> Attempt<Vec<bool>> {
         let Progress::Through(last) = &self.offset.progress else { return Ok(vec![self.offset.is_complete(); keys.len()]) };
-        let last = last.join(", ");
         let mut answers = Vec::new();
         for keys in keys.chunks(COMPARED_KEYS_MAX) {
-            let comparisons = Vec::from_iter(keys.iter().map(|key| format!("({}) <= ({last})", key.join(", "))));
+            let comparisons = Vec::from_iter(keys.iter().map(|key| self.description.order.is_through(key, last)));
             let [digits] = connection.row(&format!("SELECT concat({})", comparisons.join(", ")))?;
             answers.extend(digits.bytes().map(|digit| digit == b'1'));
         }

@@ -16,8 +16,8 @@ use super::sink::Settings;
 use super::target::refusal;
 use super::types::Type;
 use super::url::TableName;
-use crate::catalog::Column;
 use crate::client::{Attempt, Connection, Fault, Server, identifier, literal};
+use crate::column::Column;
 
 const NAME_LETTERS_MAX: usize = 64;
 /// The most bytes of a key, and of a column of it that is neither text nor bytes.

@@ -6,8 +6,8 @@ use tiderace_base::sync::lock;
 
 use super::records::CommitRecord;
 use super::target::Target;
-use crate::catalog::Column;
 use crate::client::{Attempt, Connection, identifier, literal};
+use crate::column::Column;
 
 /// Each takes up to two hashes in a record of 255 bytes.
 pub const KEYS_MAX: usize = 5;

@@ -26,7 +26,7 @@ use super::session::Session;
 use super::target::Target;
 use super::url::{Address, TableName};
 use super::values::{Printer, print_row};
-use crate::catalog::Column;
+use crate::column::Column;
 
 const COMMIT_TABLE: &str = "sink.commit-table";
 /// At least once, a key's old and new spelling share a transaction if their epoch is no larger than this.

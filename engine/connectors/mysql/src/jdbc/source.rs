@@ -20,8 +20,8 @@ use tiderace_connect::format::rejected;
 use super::target::{declared_columns, refusal};
 use super::url::{Address, TableName};
 use super::values::{Printer, has_key, print_row, spelling};
-use crate::catalog::Column;
 use crate::client::{Attempt, Connection, Fault, identifier};
+use crate::column::Column;
 use crate::rows::{BATCH_BYTES_MAX, CELL_BYTES, Form, append};
 
 /// A split without rows, which holds the watermark to the end: a table has no order.

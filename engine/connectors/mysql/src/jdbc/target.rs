@@ -8,8 +8,8 @@ use tiderace_connect::format::columns::sql_type;
 use super::changes::Layout;
 use super::url::TableName;
 use super::values::spelling;
-use crate::catalog::Column;
 use crate::client::{Attempt, Connection, Fault, identifier, literal};
+use crate::column::Column;
 
 const MISSING_HINT: &str = "check the names, and the user's privileges on the table";
 

@@ -5,7 +5,7 @@ use std::fmt;
 use arrow::datatypes::{DataType, Field};
 use tiderace_base::types::{TIME_DIGITS_MAX, time_digits};
 
-use crate::catalog::Column;
+use crate::column::Column;
 use crate::rows::Form;
 
 /// The most digits of the server's DECIMAL, and of those after its point.

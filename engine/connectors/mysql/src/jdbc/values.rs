@@ -10,8 +10,8 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::format::cells::Cells;
 use tiderace_connect::format::scalar::{TimestampStandard, write_time, write_timestamp};
 
-use crate::catalog::Column;
 use crate::client::identifier;
+use crate::column::Column;
 use crate::rows::{Form, shift};
 
 enum Style {

@@ -96,6 +96,11 @@ pub fn has_cascading_key(definition: &str) -> bool {
     cascades(&tokens(definition))
 }
 
+/// The number of labels in a type such as `enum('a','b')`.
+pub fn count_labels(full_type: &str) -> usize {
+    Type::parse(&tokens(full_type)).arguments.len()
+}
+
 /// A table whose changes are read.
 pub struct Captured<'a> {
     pub database: &'a str,

@@ -14,6 +14,7 @@ use super::options::{ACCEPT_CHANGE, ACCEPT_PUBLICATION, IGNORE_UNLOGGED, Setting
 use super::publication::unpublished;
 use super::rewrite;
 use super::setup::{NEW_SNAPSHOT, not_set_up};
+use crate::catalog::{key_index, logs_key};
 use crate::connection::{Connection, list, literal, parsed};
 use crate::fault::{Fault, PgResult};
 
@@ -232,23 +233,24 @@ fn check_identities(connection: &mut Connection, feed: &Feed, tables: &[Table]) 
         format!("({}, {}::oid, {}::name, {}::name)", at + 1, table.oid, literal(&table.schema), literal(&table.name))
     });
     let sql = format!(
-        "SELECT at, relreplident, \
+        "SELECT at, relreplident = 'i' AND NOT {}, \
            EXISTS (SELECT FROM pg_class o JOIN pg_namespace n ON n.oid = o.relnamespace \
              WHERE nspname = schema_name AND o.relname = table_name AND o.oid <> id AND o.relkind IN ('r', 'p')), \
-           (SELECT json_agg(attname) FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) \
-             WHERE conrelid = id AND contype = 'p' AND NOT condeferrable) \
+           (SELECT json_agg(attname) FROM {} own JOIN pg_attribute ON attrelid = id AND attnum = ANY (numbers)) \
          FROM (VALUES {}) k(at, id, schema_name, table_name) JOIN pg_class c ON c.oid = id",
+        logs_key(),
+        key_index("id"),
         list(known)
     );
 
     for (table, mut found) in tables.iter().zip(by_table(connection, tables, &sql)?) {
-        let Some([_, identity, is_replaced, key]) = found.pop() else { return Err(changed(table, "was dropped")) };
+        let Some([_, logs_other_index, is_replaced, key]) = found.pop() else { return Err(changed(table, "was dropped")) };
         if is_replaced == "t" {
             return Err(changed(table, "was renamed, and another table now has its name"));
         }
         let key: Vec<String> = serde_json::from_str(&key).unwrap_or_default();
         let is_same = key.len() == table.key.len() && table.key.iter().all(|column| key.contains(&column.name));
-        if feed.members[table.member].upsert_key.is_some() && (!is_same || identity == "i") {
+        if feed.members[table.member].upsert_key.is_some() && (!is_same || logs_other_index == "t") {
             return Err(changed(table, OTHER_KEY));
         }
     }

@@ -7,7 +7,7 @@ use tiderace_connect::connection::Waiting;
 
 use super::offset::{LogOffset, Table, lsn_text, parse_lsn};
 use super::options::{Origin, Settings, Start};
-use crate::catalog::{attributes, find, named};
+use crate::catalog::{attributes, find, logs_key, named};
 use crate::connection::{Connection, list, literal, parsed};
 use crate::fault::{Fault, PgResult, Stop, pause};
 
@@ -116,7 +116,10 @@ fn check_key(connection: &mut Connection, settings: &Settings, table: &Table) ->
                 format!("the primary key of {name} is deferrable, so it does not identify a row within a transaction"),
                 format!("run ALTER TABLE {name} DROP CONSTRAINT {constraint}, ADD PRIMARY KEY ({columns})"),
             ),
-            None => not_set_up(format!("table {name} has no primary key"), "add one; snapshots and upserts need it"),
+            None => not_set_up(
+                format!("table {name} has no primary key"),
+                "add one, or a unique key of NOT NULL columns; snapshots and upserts need it",
+            ),
         });
     }
 
@@ -177,7 +180,8 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
     }
 
     let mut lacking = connection.rows(&format!(
-        "SELECT oid::regclass FROM pg_class c WHERE relreplident <> 'f' AND NOT ({is_upsert} AND relreplident = 'd') AND {parts} LIMIT 1"
+        "SELECT oid::regclass FROM pg_class c WHERE relreplident <> 'f' AND NOT ({is_upsert} AND {}) AND {parts} LIMIT 1",
+        logs_key()
     ))?;
     if let Some([name]) = lacking.pop() {
         let or = if is_upsert { "" } else { ", or in a new job set 'changelog-mode' = 'upsert', which keeps the rows as state" };

@@ -43,13 +43,14 @@ pub(crate) struct CatalogStatement {
     pub copy: Option<Box<CopyClause>>,
 }
 
-/// `AS DATABASE source INCLUDING … [EXCLUDING …] [hint]`.
+/// `AS DATABASE source INCLUDING … [EXCLUDING …]… [hint]`.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyClause {
     pub source: Vec<Ident>,
     /// `None` for `ALL TABLES`.
     pub included: Option<Ident>,
     pub excluded: Option<Ident>,
+    pub excluded_columns: Vec<Ident>,
     /// The token of the `OPTIONS` hint.
     pub hint: Option<Ident>,
 }
@@ -90,13 +91,28 @@ fn copy_clause(parser: &mut Parser<'_>) -> Parsed<CopyClause> {
     let source = qualified_name(parser)?;
 
     expect_word(parser, "INCLUDING")?;
-    let included = if take_words(parser, &["ALL", "TABLES"]) { None } else { Some(table_pattern(parser)?) };
-    let excluded = if take_word(parser, "EXCLUDING") { Some(table_pattern(parser)?) } else { None };
-    Ok(CopyClause { source, included, excluded, hint: options_hint::take_marker(parser) })
+    let mut included = None;
+    if !take_words(parser, &["ALL", "TABLES"]) {
+        expect_word(parser, "TABLE")?;
+        included = Some(pattern(parser)?);
+    }
+
+    let mut excluded = None;
+    let mut excluded_columns = Vec::new();
+    while take_word(parser, "EXCLUDING") {
+        if take_word(parser, "COLUMN") {
+            excluded_columns.push(pattern(parser)?);
+        } else if excluded.is_none() && take_word(parser, "TABLE") {
+            excluded = Some(pattern(parser)?);
+        } else {
+            let expected = if excluded.is_none() { "TABLE or COLUMN" } else { "COLUMN" };
+            return Ok(parser.expected_ref(expected, parser.peek_token_ref())?);
+        }
+    }
+    Ok(CopyClause { source, included, excluded, excluded_columns, hint: options_hint::take_marker(parser) })
 }
 
-fn table_pattern(parser: &mut Parser<'_>) -> Parsed<Ident> {
-    expect_word(parser, "TABLE")?;
+fn pattern(parser: &mut Parser<'_>) -> Parsed<Ident> {
     let next = parser.next_token();
     match next.token {
         Token::SingleQuotedString(text) => Ok(Ident::with_quote_and_span('\'', next.span, text)),
