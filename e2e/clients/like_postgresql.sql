@@ -85,3 +85,4 @@ SELECT * FROM (VALUES (0::int8), (1)) z NATURAL LEFT JOIN (SELECT id AS column1,
 SELECT *, to_jsonb(b) FROM (SELECT id - 1 AS id, id AS x FROM items WHERE id < 3) z LEFT JOIN (SELECT id, name FROM items) b USING (id) ORDER BY 1
 SELECT indkey, indoption, indcollation[0] IS NOT NULL FROM pg_index WHERE indexrelid = 'items_by_name'::regclass
 SELECT 'trigger'::regtype::oid, typname FROM pg_type WHERE typinput = 'array_in(cstring,oid,integer)'::regprocedure AND typelem = 23 AND typname LIKE '\_%'
+SELECT DISTINCT has_function_privilege(oid, 'EXECUTE') FROM pg_proc WHERE proname = 'array_in'

@@ -155,6 +155,10 @@ impl VisitorMut for Rewriter<'_> {
         self.errors.extend(standard_forms::rewrite(expr).err());
         self.errors.extend(json::rewrite(expr).err());
 
+        if let Some(literal) = interval::of_cast(expr) {
+            *expr = Expr::Interval(literal);
+        }
+
         if let Expr::Interval(literal) = expr {
             if let Err(error) = interval::normalize(literal) {
                 self.errors.push(error);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use sqlparser::ast::{DateTimeField, Expr, Interval as SqlInterval, UnaryOperator, Value};
+use sqlparser::ast::{CastKind, DataType, DateTimeField, Expr, Interval as SqlInterval, UnaryOperator, Value};
 
 use super::tokens::span_of_node;
 use crate::error::{Code, Diagnostic, Result};
@@ -98,6 +98,21 @@ pub(crate) fn normalize(interval: &mut SqlInterval) -> Result<()> {
     interval.last_field = None;
     interval.fractional_seconds_precision = None;
     Ok(())
+}
+
+/// The literal for a cast such as `'1 day 02:00:00'::interval` or `'P2D'::interval`, whose text a cast of a column doesn't accept.
+pub(crate) fn of_cast(expr: &Expr) -> Option<SqlInterval> {
+    let Expr::Cast { kind: CastKind::Cast | CastKind::DoubleColon, expr: value, data_type, .. } = expr else { return None };
+    let Expr::Value(written) = value.as_ref() else { return None };
+    let is_other_form = matches!(&written.value, Value::SingleQuotedString(text) if text.contains(':') || text.starts_with('P'));
+    let is_interval = matches!(data_type, DataType::Interval { fields: None, precision: None });
+    (is_other_form && is_interval).then(|| SqlInterval {
+        value: value.clone(),
+        leading_field: None,
+        leading_precision: None,
+        last_field: None,
+        fractional_seconds_precision: None,
+    })
 }
 
 /// The length of one unit.
@@ -200,8 +215,25 @@ fn add(a: Parts, b: Parts) -> Option<Parts> {
     })
 }
 
-/// `1 hour 30 min`, `2 days 03:04:05`, `1day`, `-5 seconds`, `0`, `1 day ago`.
+/// ISO 8601's `P1Y2M3DT4H5M6.5S`, after its `P`.
+fn iso(text: &str) -> Option<Parts> {
+    let (date, time) = text.split_once('T').unwrap_or((text, ""));
+    let mut sum = None;
+    for (fields, letters, name_of_m) in [(date, "YMWD", "month"), (time, "HMS", "minute")] {
+        for field in fields.split_inclusive(char::is_alphabetic) {
+            let (number, letter) = field.split_at_checked(field.len() - 1).filter(|(_, letter)| letters.contains(letter))?;
+            sum = Some(add(sum.unwrap_or_default(), scaled(number, if letter == "M" { name_of_m } else { letter })?)?);
+        }
+    }
+    sum
+}
+
+/// `1 hour 30 min`, `2 days 03:04:05`, `1day`, `-5 seconds`, `0`, `1 day ago`, `PT5M`.
 fn free(text: &str) -> Option<Parts> {
+    if let Some(fields) = text.strip_prefix('P') {
+        return iso(fields);
+    }
+
     let mut words = Vec::new();
     // `1 month - 1 day` is a month and minus one day.
     let text = text.replace("- ", "-").replace("+ ", "+");
@@ -340,6 +372,7 @@ mod tests {
             ("INTERVAL '10s'", 0, 10.0),
             ("INTERVAL '250ms'", 0, 0.25),
             ("INTERVAL '0'", 0, 0.0),
+            ("INTERVAL 'P1Y2M1WT5M-1.5S'", 14, 604_800.0 + 298.5),
             ("- INTERVAL '1' DAY", 0, -86400.0),
             ("INTERVAL '1 week ago'", 0, -604_800.0),
             ("INTERVAL '10' SECOND(3)", 0, 10.0),
@@ -360,6 +393,9 @@ mod tests {
             "INTERVAL '0.5' MONTH",
             "INTERVAL ''",
             "INTERVAL '7'",
+            "INTERVAL 'P'",
+            "INTERVAL 'P1H'",
+            "INTERVAL 'P1'",
             "INTERVAL '-1.5'",
             "INTERVAL '1:2:3' MINUTE TO SECOND",
             "INTERVAL '99999999999999999' DAY",

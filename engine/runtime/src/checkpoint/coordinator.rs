@@ -662,12 +662,12 @@ impl Coordinator {
         listeners.zip(&self.collected().positions).all(|(one, at)| one.is_none_or(|one| one.is_consistent(at)))
     }
 
-    /// The same for the state that the cores have loaded. A source that starts again has emptied what depends on it.
+    /// The same for the state that the cores have loaded. Nothing is whole that depends on a snapshot which has yet to begin.
     pub(crate) fn resumes_consistent(&self) -> bool {
-        let starts_again = |(name, source): &(String, SourceRef)| {
+        let awaits_snapshot = |(name, source): &(String, SourceRef)| {
             source.capabilities().begins_with_snapshot && !self.directory.has_position_of(name)
         };
-        self.directory.found.is_none() || self.is_consistent() && !self.followers.iter().any(starts_again)
+        (self.directory.found.is_none() || self.is_consistent()) && !self.followers.iter().any(awaits_snapshot)
     }
 
     fn published(&self, batch: &Batch) -> Result<()> {

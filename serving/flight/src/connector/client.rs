@@ -174,6 +174,13 @@ impl Client {
         let mut weights = weights.ok_or_else(|| malformed("expected weights"))?.values().to_vec();
 
         let mut selected = Vec::from_iter(columns.iter().map(|at| received.column(*at).clone()));
+        let mut declared = self.table.columns.fields().iter().zip(&selected);
+        if let Some((field, _)) = declared.find(|(field, values)| !field.is_nullable() && values.null_count() > 0) {
+            let message = format!("its column `{}` has a NULL, which the table's declaration doesn't allow", field.name());
+            return Err(Diagnostic::new(Code::InvalidCast, message)
+                .hint("leave such rows out of the view, or declare the column without NOT NULL and PRIMARY KEY"));
+        }
+
         let step = if self.is_reloading() { ReloadStep::Row } else { ReloadStep::Change };
         selected.extend(self.table.reloads.then(|| step.column(weights.len())));
         let mut rows = ipc::conform(&self.table.schema, &selected, weights.len())?;

@@ -48,6 +48,7 @@ pub(super) fn find(name: &str) -> Option<(Type, Body)> {
         "has_table_privilege" | "has_any_column_privilege" => (Type::BOOL, |call| may_select(call, 1)),
         "has_column_privilege" => (Type::BOOL, |call| may_select(call, 2)),
         "has_schema_privilege" => (Type::BOOL, |call| some(asks_for(call, "usage")?)),
+        "has_function_privilege" => (Type::BOOL, |call| some(asks_for(call, "execute")?)),
         "has_database_privilege" => (Type::BOOL, |call| some(asks_for(call, "connect")?)),
         "quote_ident" => (Type::TEXT, |call| some(quote_name(call.text(0)?))),
         "parse_ident" => {

@@ -258,6 +258,41 @@ fn a_view_that_only_appends_feeds_files_and_a_pattern_without_repeats() {
 }
 
 #[test]
+fn a_new_job_commits_no_view_before_it_has_loaded_its_source() {
+    let mut first = Events::start(22_350);
+    first.post(&[(1, "a"), (2, "b")], 2);
+    first.job = None;
+
+    let folder = tempfile::tempdir().unwrap();
+    let sql = format!(
+        "{OFTEN} CREATE TABLE events (id BIGINT) WITH ({}); CREATE MATERIALIZED VIEW copied AS SELECT * FROM events;",
+        options("events", first.port)
+    );
+    let second = Served::start(folder.path(), &sql, &["--checkpoint-dir=c"]);
+    second.await_rows("SELECT count(*) FROM copied", &["0"]);
+
+    std::thread::scope(|threads| {
+        threads.spawn(|| first.restart_without("nothing"));
+        let committed = until("a committed read", || second.query("SET tiderace.read = committed; SELECT count(*) FROM copied"));
+        assert_eq!(committed, ["2"]);
+    });
+}
+
+#[test]
+fn a_null_that_the_declaration_forbids_is_named() {
+    let first = Events::start(22_400);
+    let job = first.job.as_ref().unwrap();
+    until("the event to be accepted", || holds(job.post("posted", r#"{"kind": "a"}"#).0 == 200, job.log()));
+
+    let sql = format!(
+        "{OFTEN} CREATE TABLE events (id BIGINT NOT NULL) WITH ({}); SELECT id FROM events;",
+        options("events", first.port)
+    );
+    let notes = failure(tempfile::tempdir().unwrap().path(), &sql);
+    assert!(notes.contains("its column `id` has a NULL"), "{notes}");
+}
+
+#[test]
 fn the_rows_of_a_view_count_as_bounded_state() {
     let sql = format!(
         "SET 'state.require_bound' = 'true'; CREATE TABLE counted (n BIGINT) WITH ({}); SELECT n FROM counted;",

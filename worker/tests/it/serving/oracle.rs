@@ -32,7 +32,10 @@ const SHARES: [&str; 5] = [
     "WITH t AS (SELECT ? AS total FROM items GROUP BY note) SELECT total / nullif(sum(total) OVER (), 0) FROM t",
 ];
 
-const OTHERS: [&str; 18] = [
+const OTHERS: [&str; 21] = [
+    "SELECT round(price::float8::numeric(1000, 15), 0) FROM items",
+    "SELECT array_to_string(ARRAY['b', 'd', 1]::text[], '/')",
+    "SELECT statement_timestamp() > '2020-01-01', transaction_timestamp() = now()",
     "SELECT count(*) FROM (SELECT row_number() OVER (ORDER BY random()) AS n FROM items) t WHERE n < 3",
     "SELECT timezone('UTC', '2024-01-01 10:00'), greatest(small > 5, 'f') FROM items",
     "SELECT ceil(extract(month FROM seen) / 3) FROM items",
@@ -54,7 +57,8 @@ const OTHERS: [&str; 18] = [
 ];
 
 /// These also run in the job, as views.
-const SHARED: [&str; 14] = [
+const SHARED: [&str; 15] = [
+    "SELECT id, seen + '1 day 0:00:05'::interval AS a, seen - CAST('P1M2DT3H' AS INTERVAL) AS b, make_time(id % 24, 0, 0.0) AS c FROM items",
     "SELECT id, timezone('Asia/Tokyo', seen) AS a, timezone('UTC', timezone('Asia/Tokyo', seen)) AS b, timezone('UTC', day) AS c FROM items",
     "SELECT a.id, age(a.seen, b.day) AS a, age(b.day, a.seen) AS b, age(a.day - 60, b.day) AS c FROM items a, items b",
     "SELECT id, age(seen::timestamptz, TIMESTAMPTZ '2023-01-31 23:30:00Z') AS a, extract(year FROM age(day, '2000-07-01')) AS b FROM items",

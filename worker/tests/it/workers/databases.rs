@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::Path;
 
 use serde_json::json;
 use tiderace_testing::rounds;
@@ -437,6 +438,107 @@ fn inherited_tables_odd_names_and_infinite_values_are_copied() {
     job.until("the swapped names", || rows() == [["infinity|2|11"], ["2027-01-02|4|13"]]);
 }
 
+/// Whether any file in a folder has this text. Compression leaves a short value as it is.
+fn has_text(folder: &Path, text: &str) -> bool {
+    folder.read_dir().unwrap().flatten().any(|entry| match entry.path() {
+        folder if folder.is_dir() => has_text(&folder, text),
+        file => std::fs::read(file).is_ok_and(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes())),
+    })
+}
+
+#[test]
+fn excluded_columns_stay_out_through_renames() {
+    let Some(mysql) = Server::mysql() else { return };
+    for source in [mysql, Server::postgres()] {
+        let site = Site::new();
+        source.sql("CREATE TABLE users (id INT PRIMARY KEY, hash TEXT, name TEXT, age INT); INSERT INTO users VALUES (1, 'q7Xk2', 'z4Wm9', 30)");
+        let write_job = |columns: &str| {
+            let copy = source.copy("x", "ice.copy", &format!("ALL TABLES {columns}"));
+            site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {LAKES} {copy}"));
+        };
+        let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
+        let rows = |table: &str| in_lake(&site, &format!("ice/copy/{table}"), "*");
+
+        write_job("EXCLUDING COLUMN 'users.id'");
+        start().fails_with(&["`users`: its primary key has an excluded column"]);
+
+        write_job(r"EXCLUDING COLUMN 'users\.hash' EXCLUDING COLUMN 'hsah'");
+        let mut job = start();
+        job.until("the copy", || rows("users") == ["1|z4Wm9|30"]);
+        assert!(job.notes().contains("EXCLUDING COLUMN 'hsah' matches no"), "{}", job.notes());
+        let verified = command(&site, &["verify", "job.sql", "--checkpoint-dir", "state"]);
+        assert_eq!(verified.exit, 0, "{}{}", verified.rows, verified.notes);
+
+        source.sql("ALTER TABLE users RENAME COLUMN hash TO digest; INSERT INTO users VALUES (2, 'q7Xk2', 'b', 40)");
+        until("the warning", || holds(job.notes().contains("`digest` of `x.shop.users` is not copied"), job.notes()));
+        job.until("the new row", || rows("users") == ["1|z4Wm9|30", "2|b|40"]);
+
+        source.sql("ALTER TABLE users RENAME TO people");
+        job.until("the renamed table", || rows("people") == ["1|z4Wm9|30", "2|b|40"]);
+        job.stop();
+        assert!(has_text(&site.path(""), "z4Wm9") && !has_text(&site.path(""), "q7Xk2") && !job.notes().contains("q7Xk2"));
+
+        write_job("EXCLUDING COLUMN 'people.age'");
+        start().until("the other column", || in_lake(&site, "ice/copy/people", "digest, age") == ["q7Xk2|", "q7Xk2|"]);
+    }
+}
+
+#[test]
+fn a_unique_key_serves_as_the_key() {
+    let Some(mysql) = Server::mysql() else { return };
+    let identities = "ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY USING INDEX b_id_key";
+    for (source, set_up) in [(mysql, "DO 0"), (Server::postgres(), identities)] {
+        let site = Site::new();
+        let for_each = |sql: &str| source.sql(&String::from_iter(["a", "b"].map(|table| sql.replace('@', table))));
+        for_each("CREATE TABLE @ (v INT UNIQUE, id INT NOT NULL UNIQUE); INSERT INTO @ VALUES (NULL, 1), (NULL, 2), (30, 3);");
+        site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+        let start = || site.start("run job.sql --checkpoint-dir state --cores 1 --set checkpoint.interval=300ms");
+        if matches!(source, Server::Postgres(_)) {
+            // To publish them would make their updates fail.
+            start().fails_with(&["`a`: it has no primary key", "`b`: it has no primary key", "REPLICA IDENTITY FULL"]);
+        }
+        source.sql(set_up);
+
+        let mut job = start();
+        let rows = || ["a", "b"].map(|table| in_lake(&site, &format!("ice/copy/{table}"), "id, v"));
+        job.until("the copy", || rows() == [["1|", "2|", "3|30"]; 2]);
+        for_each("UPDATE @ SET id = 4 WHERE id = 1; DELETE FROM @ WHERE id = 2; UPDATE @ SET v = 31 WHERE id = 3;");
+        job.until("the changes", || rows() == [["3|31", "4|"]; 2]);
+    }
+}
+
+#[test]
+fn unusual_new_tables_and_migrations_stop_no_other_table() {
+    let Some(source) = Server::mysql() else { return };
+    let target = Server::postgres();
+    let site = Site::new();
+    source.sql("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1)");
+    site.write_sql("job", &format!("{} {}", target.catalog("db"), source.copy("x", "db.copy", "ALL TABLES")));
+
+    let mut job = site.start("run job.sql --checkpoint-dir state --cores 1 --set checkpoint.interval=300ms");
+    let tables = || {
+        target
+            .sql_in("copy", "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename !~ '^tiderace' ORDER BY 1")
+    };
+    job.until("the copy", || tables() == ["t"]);
+
+    let long = "x".repeat(64);
+    source.sql(&format!(
+        "CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE);
+         CREATE TABLE {long} LIKE t; CREATE TABLE _t_gho LIKE t; CREATE TABLE u (role ENUM('a', 'b') PRIMARY KEY);
+         INSERT INTO t VALUES (2)"
+    ));
+    job.until("the new table", || tables().contains(&"u".to_owned()));
+    job.until("the next row", || target.sql_in("copy", "SELECT count(*) FROM t") == ["2"]);
+
+    let notes = job.notes();
+    assert!(notes.contains(&format!("{long}` is not copied: its name")), "{notes}");
+    if source.sql("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'").is_empty() {
+        assert!(notes.contains("`x.shop.child` is not copied: a foreign key"), "{notes}");
+        assert_eq!(tables(), ["t", "u"]);
+    }
+}
+
 /// With more than eight sources, a delivery of the snapshot has several chunks, and the last one fewer.
 #[test]
 fn the_snapshots_of_many_tables_are_whole() {
@@ -477,6 +579,8 @@ fn mistakes_are_found_without_a_server() {
         ("ice.a AS DATABASE my.b /*+ OPTIONS('port' = '1') */ INCLUDING ALL TABLES", "OPTIONS hint"),
         ("ice.a WITH ('schema.change.behavior' = 'ignore') AS DATABASE my.b INCLUDING ALL TABLES", "lenient"),
         ("ice.a AS DATABASE my.b INCLUDING TABLE 'a)|(b'", "not a regular expression"),
+        ("ice.a AS DATABASE my.b INCLUDING ALL TABLES EXCLUDING COLUMN 't.('", "not a regular expression"),
+        ("ice.a AS DATABASE my.b INCLUDING ALL TABLES EXCLUDING 't.c'", "TABLE or COLUMN"),
         ("ice.a AS DATABASE ice.b INCLUDING ALL TABLES", "not a MySQL or PostgreSQL database"),
         ("pg.a AS DATABASE my.b INCLUDING ALL TABLES", "cannot copy a database into `pg.a`"),
         ("delta.a AS DATABASE my.b INCLUDING ALL TABLES", "'table-path' is missing"),

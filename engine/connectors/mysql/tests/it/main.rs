@@ -5,6 +5,7 @@ mod changes;
 mod describe;
 mod failures;
 mod jdbc;
+mod keys;
 mod resync;
 #[path = "../../../mongodb/tests/it/running.rs"]
 mod running;

@@ -3,14 +3,16 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use arrow::datatypes::DataType as Type;
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType as Type};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, TryCast};
-use sqlparser::ast::{self, DataType, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value};
+use sqlparser::ast::{
+    self, ArrayElemTypeDef, DataType, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value,
+};
 
 use crate::expr::kept_names::keep_names;
 use crate::functions::AT_TIME_ZONE;
@@ -30,7 +32,8 @@ pub trait Dialect: ExprPlanner {
     fn finish(&self, plan: LogicalPlan) -> Result<LogicalPlan>;
 }
 
-/// FLOAT has 64 bits, ranks are signed, and an offset in AT TIME ZONE counts westwards.
+/// FLOAT has 64 bits, NUMERIC may ask for more digits than we have, a cast of an array applies to its items, ranks are signed, and an
+/// offset in AT TIME ZONE counts westwards.
 pub(super) fn rewrite(query: &mut Query) {
     let _: ControlFlow<()> = walk::expressions_mut(query, |expr| {
         match expr {
@@ -39,6 +42,14 @@ pub(super) fn rewrite(query: &mut Query) {
                 ..
             } => {
                 *float = DataType::DoublePrecision;
+            }
+            ast::Expr::Cast { data_type: DataType::Numeric(ExactNumberInfo::PrecisionAndScale(digits, _)), .. } => {
+                *digits = (*digits).min(DECIMAL128_MAX_PRECISION.into());
+            }
+            ast::Expr::Cast { expr: array, data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(item, _)), .. }
+                if **item == DataType::Text =>
+            {
+                quote_integers(array);
             }
             ast::Expr::Function(call) if let Some(at) = zone_position(&names::last(&call.name)) => {
                 if let FunctionArguments::List(list) = &mut call.args
@@ -68,6 +79,19 @@ pub(super) fn rewrite(query: &mut Query) {
 
         ControlFlow::Continue(())
     });
+}
+
+/// The items of `ARRAY['a', 1]` would have to be of one type before its cast.
+fn quote_integers(array: &mut ast::Expr) {
+    let ast::Expr::Array(array) = array else { return };
+    for item in &mut array.elem {
+        if let ast::Expr::Value(literal) = item
+            && let Value::Number(digits, _) = &literal.value
+            && let Ok(integer) = digits.parse::<i64>()
+        {
+            literal.value = Value::SingleQuotedString(integer.to_string());
+        }
+    }
 }
 
 /// Which argument of a function is the zone to convert a time to.

@@ -27,6 +27,12 @@ pub(super) fn expand(expr: &Expr, is_defined: &dyn Fn(&str) -> bool) -> Result<O
     let Some(values) = arguments.iter().map(positional).collect::<Option<Vec<_>>>() else { return Ok(None) };
     match (name.as_str(), values.as_slice()) {
         ("age", [_]) => filled("age(current_date, $1)", &values, expr).map(Some),
+        ("statement_timestamp" | "transaction_timestamp", []) if !is_defined(&name) => {
+            Ok(Some(call("now", expr.span(), Vec::new())))
+        }
+        ("make_time", &[hours, minutes, seconds]) if let Some(whole) = without_zero_fraction(seconds) => {
+            filled(&format!("make_time($1, $2, {whole})"), &[hours, minutes], expr).map(Some)
+        }
         ("timezone", &[zone, time]) if !is_defined(&name) => {
             let time = if text_of(time).is_some() { filled("CAST($1 AS TIMESTAMP_LTZ)", &[time], time)? } else { time.clone() };
             Ok(Some(call(AT_TIME_ZONE, expr.span(), vec![time, zone.clone()])))
@@ -38,6 +44,13 @@ pub(super) fn expand(expr: &Expr, is_defined: &dyn Fn(&str) -> bool) -> Result<O
         }
         _ => Ok(None),
     }
+}
+
+/// The digits before the point of a literal such as `30.0`.
+fn without_zero_fraction(number: &Expr) -> Option<&str> {
+    let Expr::Value(written) = number else { return None };
+    let Value::Number(digits, _) = &written.value else { return None };
+    digits.trim_end_matches('0').strip_suffix('.').filter(|whole| !whole.is_empty())
 }
 
 /// The name in lower case and the arguments of a call without OVER, FILTER, DISTINCT or the like.
