@@ -134,17 +134,17 @@ impl Description {
             |name: &String| all.get(&name.to_lowercase()).cloned().ok_or_else(|| missing(&format!("has no column '{name}'")));
 
         let mut columns = settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?;
-        let mut key = Vec::new();
-        let index = if needs_key {
-            let hint = "add one, or a unique key of NOT NULL columns; or set 'scan.startup.mode' = 'latest-offset'";
-            let index =
-                Index::keys(connection, &of_table)?.into_values().next().ok_or_else(|| refuse("has no primary key", hint))?;
-            key = index.parts.iter().map(|part| find(&part.column)).collect::<Attempt<_>>()?;
-            Some(index)
-        } else {
-            None
+        let keyless = || {
+            refuse(
+                "has no primary key",
+                "add one, or a unique key of NOT NULL columns; or set 'scan.startup.mode' = 'latest-offset'",
+            )
         };
+        let read_index = || Index::keys(connection, &of_table)?.into_values().next().ok_or_else(keyless);
+        let index = needs_key.then(read_index).transpose()?;
 
+        let parts = index.iter().flat_map(|index| &index.parts);
+        let key = parts.map(|part| find(&part.column)).collect::<Attempt<Vec<_>>>()?;
         for column in &key {
             if columns.iter().all(|other| other.name != column.name) {
                 columns.push(column.clone());
