@@ -475,8 +475,9 @@ fn excluded_columns_stay_out_through_renames() {
 
         source.sql("ALTER TABLE users RENAME TO people");
         job.until("the renamed table", || rows("people") == ["1|z4Wm9|30", "2|b|40"]);
+        assert!(!job.notes().contains("q7Xk2"));
         job.stop();
-        assert!(has_text(&site.path(""), "z4Wm9") && !has_text(&site.path(""), "q7Xk2") && !job.notes().contains("q7Xk2"));
+        assert!(has_text(&site.path(""), "z4Wm9") && !has_text(&site.path(""), "q7Xk2"));
 
         write_job("EXCLUDING COLUMN 'people.age'");
         start().until("the other column", || in_lake(&site, "ice/copy/people", "digest, age") == ["q7Xk2|", "q7Xk2|"]);
