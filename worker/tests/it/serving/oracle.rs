@@ -57,7 +57,8 @@ const OTHERS: [&str; 21] = [
 ];
 
 /// These also run in the job, as views.
-const SHARED: [&str; 15] = [
+const SHARED: [&str; 16] = [
+    "SELECT id, seen::timestamptz > '2000-01-01' AS a, TIMESTAMPTZ '1970-01-01 00:00:00Z' BETWEEN '1970-01-01 00:30' AND '9999-01-01' AS b FROM items",
     "SELECT id, seen + '1 day 0:00:05'::interval AS a, seen - CAST('P1M2DT3H' AS INTERVAL) AS b, make_time(id % 24, 0, 0.0) AS c FROM items",
     "SELECT id, timezone('Asia/Tokyo', seen) AS a, timezone('UTC', timezone('Asia/Tokyo', seen)) AS b, timezone('UTC', day) AS c FROM items",
     "SELECT a.id, age(a.seen, b.day) AS a, age(b.day, a.seen) AS b, age(a.day - 60, b.day) AS c FROM items a, items b",

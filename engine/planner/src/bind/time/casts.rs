@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast};
 
 use super::intervals::is_interval;
 use super::precision::digits;
-use super::{TimeRules, is_text, zone_of};
+use super::{COMPARE, TimeRules, is_text, zone_of};
 use crate::functions::{
     INTERVAL_TEXT, WRITTEN_TIME, as_written, builtin, cuts_times, read_instant, time_cut, time_text, with_seconds, written_time,
 };
-use crate::parse::types::{TIME_DIGITS_MAX, UTC, time_digits, timestamp};
+use crate::parse::types::{TIME_DIGITS_MAX, UTC, time_digits, timestamp, timestamp_ltz};
 use crate::tree::Walk;
 
 /// A cast's target field, reduced to its type.
@@ -26,6 +26,32 @@ fn cut_to(value: Expr, have: Option<u8>, field: &FieldRef) -> Expr {
         Some(digits) if digits < TIME_DIGITS_MAX && have.is_none_or(|have| have > digits) => time_cut(value, field),
         _ => value,
     }
+}
+
+/// DataFusion compares an instant with text in nanoseconds, but outside UTC we read that text as microseconds. Removes the instant's
+/// cast, and returns whether there was one.
+pub(super) fn compare_in_microseconds(expr: &mut Expr, schema: &DFSchema) -> Result<bool> {
+    let operands: Vec<&mut Expr> = match expr {
+        Expr::BinaryExpr(binary) if COMPARE.contains(&binary.op) => vec![&mut binary.left, &mut binary.right],
+        Expr::Between(between) => vec![&mut between.expr, &mut between.low, &mut between.high],
+        Expr::InList(list) => std::iter::once(&mut *list.expr).chain(&mut list.list).collect(),
+        _ => return Ok(false),
+    };
+
+    let is_widened = |operand: &Expr| matches!(operand, Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, Some(_))));
+    let (widened, others): (Vec<_>, Vec<_>) = operands.into_iter().partition(|operand| is_widened(operand));
+    let Some(other) = others.first().filter(|_| !widened.is_empty()) else { return Ok(false) };
+    if other.get_type(schema)? != timestamp_ltz() {
+        return Ok(false);
+    }
+
+    for operand in widened {
+        if let Expr::Cast(cast) = std::mem::take(operand) {
+            let is_same = cast.expr.get_type(schema)? == timestamp_ltz();
+            *operand = if is_same { *cast.expr } else { Expr::Cast(Cast::new(cast.expr, timestamp_ltz())) };
+        }
+    }
+    Ok(true)
 }
 
 impl TimeRules {

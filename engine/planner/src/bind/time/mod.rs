@@ -78,7 +78,14 @@ impl TimeRules {
         done.map_data(LogicalPlan::recompute_schema)
     }
 
-    fn expr(self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    fn expr(self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+        let is_changed = !self.zone.is_utc() && casts::compare_in_microseconds(&mut expr, schema)?;
+        let mut done = self.rewrite(expr, schema)?;
+        done.transformed |= is_changed;
+        Ok(done)
+    }
+
+    fn rewrite(self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         match expr {
             Expr::Cast(Cast { expr: inner, field }) => self.cast(*inner, field, false, schema),
             Expr::TryCast(TryCast { expr: inner, field }) => self.cast(*inner, field, true, schema),
