@@ -123,7 +123,7 @@ test-postgres-versions:
 	for version in 13 18; do TIDERACE_PG_VERSION=$$version cargo test --locked -p tiderace-postgres -p tiderace-compat --test it -- --quiet; done
 
 test-mysql-versions:
-	TIDERACE_MYSQL_VERSION=9.6 cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet
+	for version in 8.0 9.6; do TIDERACE_MYSQL_VERSION=$$version cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet; done
 	TIDERACE_MYSQL_VERSION=mariadb cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet --ignored mariadb
 
 check-arm64:
