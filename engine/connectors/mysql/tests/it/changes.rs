@@ -111,7 +111,8 @@ fn a_job_outlasts_a_restart_and_goes_on_from_a_promoted_replica() {
     fill(&source, 100);
     let folder = tempfile::tempdir().unwrap();
     let running = totals(&source, "").checkpoints(folder.path()).start().unwrap();
-    source.sql("SET gtid_next = 'AUTOMATIC:nightly'; UPDATE shop.a SET v = 5");
+    let tag = if source.has_gtid_tags() { ":nightly" } else { "" };
+    source.sql(&format!("SET gtid_next = 'AUTOMATIC{tag}'; UPDATE shop.a SET v = 5"));
     await_rows(&running, &expected(&source));
     source.script("kill", "");
     await_status(&running, "which is unavailable");

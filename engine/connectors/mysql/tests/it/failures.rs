@@ -67,11 +67,11 @@ fn unsuitable_servers_and_tables_are_refused_and_lost_logs_are_noticed() {
     server.script("kill", "");
     server.script("start", "");
 
-    let file = server.sql("UPDATE shop.t SET v = 2; FLUSH BINARY LOGS; SHOW BINARY LOG STATUS").concat();
-    server.sql(&format!("PURGE BINARY LOGS TO '{}'", file.split('|').next().unwrap()));
+    server.sql("UPDATE shop.t SET v = 2");
+    server.purge_log();
     assert_fails(resumed(), "TR-3272", "has purged");
 
-    server.sql("RESET BINARY LOGS AND GTIDS");
+    server.reset_log();
     assert_fails(resumed(), "TR-3272", "lacks transactions");
 }
 
@@ -112,12 +112,12 @@ fn a_transaction_is_recognized_by_the_time_of_its_first_commit() {
     let Some(server) = Server::start() else { return };
     server.sql(TABLE);
 
-    for origin in ["3e11fa47-71ca-11e1-9e33-c80aa9429562", "3e11fa47-71ca-11e1-9e33-c80aa9429562:tag"] {
+    let tagged = server.has_gtid_tags().then_some("3e11fa47-71ca-11e1-9e33-c80aa9429562:tag");
+    for origin in ["3e11fa47-71ca-11e1-9e33-c80aa9429562"].into_iter().chain(tagged) {
         // As a replica applies it, at another time.
         let replay = |original_us: u64| {
-            server.sql(&format!(
-                "RESET BINARY LOGS AND GTIDS; SET gtid_next = '{origin}:1', original_commit_timestamp = {original_us}; BEGIN; COMMIT"
-            ))
+            server.reset_log();
+            server.sql(&format!("SET gtid_next = '{origin}:1', original_commit_timestamp = {original_us}; BEGIN; COMMIT"))
         };
         let folder = tempfile::tempdir().unwrap();
         let resumed = || copy(&server, "").checkpoints(folder.path());
@@ -176,10 +176,12 @@ fn logins_and_certificates_are_checked() {
     assert_fails(copy(&server, ""), "TR-3270", "Access denied");
     works(&format!("{mode} {ca}, 'ssl.certificate' = '{}', 'ssl.key' = '{}'", file("client-cert.pem"), file("client-key.pem")));
 
-    // MySQL 9 lacks this plugin.
-    if server.sql("SELECT version()").concat().starts_with('8') {
+    // MySQL 8.4 has this plugin turned off, and 9 lacks it.
+    if server.is_version("8.4") {
         server.script("kill", "");
         server.script("start --mysql-native-password=ON", "");
+    }
+    if server.is_version("8") {
         server.sql("ALTER USER reader IDENTIFIED WITH mysql_native_password BY 'secret' REQUIRE NONE");
         works(plain);
     }

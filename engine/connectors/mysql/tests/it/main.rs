@@ -11,6 +11,7 @@ mod resync;
 mod running;
 mod server;
 mod values;
+mod versions;
 
 use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Connectors;

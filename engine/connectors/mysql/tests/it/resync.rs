@@ -53,8 +53,8 @@ fn a_truncated_table_and_a_purged_log_are_followed_by_a_new_snapshot() {
     server.script("kill", "");
     server.script("start", "");
 
-    let file = server.sql("DELETE FROM shop.t WHERE id = 4; FLUSH BINARY LOGS; SHOW BINARY LOG STATUS").concat();
-    server.sql(&format!("PURGE BINARY LOGS TO '{}'", file.split('|').next().unwrap()));
+    server.sql("DELETE FROM shop.t WHERE id = 4");
+    server.purge_log();
     assert_fails(truncated(), "TR-3272", "has purged");
 
     let running = copy(&server, Some(("resync", "1"))).start().unwrap();
