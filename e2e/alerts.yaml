@@ -218,6 +218,8 @@ tests:
       - {series: 'tiderace_watermark_held_seconds{namespace="shop", pod="well-0", source="orders"}', values: "45x30"}
       - {series: 'tiderace_slot_retained_bytes{namespace="shop", pod="sick-0", source="orders"}', values: "9000000000x30"}
       - {series: 'tiderace_slot_retained_bytes{namespace="shop", pod="well-0", source="orders"}', values: "90000000x30"}
+      - {series: 'tiderace_table_state{namespace="shop", pod="sick-0", table="orders", state="paused"}', values: "1x30"}
+      - {series: 'tiderace_table_state{namespace="shop", pod="well-0", table="orders", state="loading"}', values: "1x30"}
     promql_expr_test:
       - expr: count by (alertname, pod) (ALERTS{pod!="", alertstate="firing"})
         eval_time: 25m
@@ -226,3 +228,4 @@ tests:
           - {labels: '{alertname="TideraceBacklogGrows", pod="sick-0"}', value: 1}
           - {labels: '{alertname="TideraceWatermarkHeld", pod="sick-0"}', value: 1}
           - {labels: '{alertname="TideraceSlotRetainsWal", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceTablePaused", pod="sick-0"}', value: 1}

@@ -245,6 +245,9 @@ impl Notice {
     pub const VIEW_NOT_SERVED: &str = "ViewNotServed";
     /// The tables of a copied database have changed, so the workers need another start order.
     pub const TABLES_CHANGED: &str = "TablesChanged";
+    /// A table of a copied database gets no rows. It becomes a reason of the condition `Warning`.
+    #[doc(hidden)]
+    pub const TABLE_PAUSED: &str = "TablePaused";
 }
 
 /// `POST /v1/slots:drop`: drops the replication slots of a job that is being deleted with its working directory.

@@ -11,6 +11,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// A check is followed by a pause of so many times its length, which bounds the load on the server.
 const PAUSE_FACTOR: u32 = 10;
+/// How soon the request of a source is noticed.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Asks the sources on a thread of its own, until it finds a change or is dropped.
 #[derive(Debug)]
@@ -30,7 +32,14 @@ impl TableWatch {
         let watch = move || {
             let mut pause = CHECK_INTERVAL;
             let mut has_warned = false;
-            while change.get().is_none() && dropped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            let mut checked = Instant::now();
+            let mut is_requested = false;
+            while change.get().is_none() && dropped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let was_requested = std::mem::replace(&mut is_requested, check.requested_restart().is_some());
+                if checked.elapsed() < pause && is_requested == was_requested {
+                    continue;
+                }
+
                 let began = Instant::now();
                 match check.change() {
                     Ok(found) => {
@@ -44,6 +53,7 @@ impl TableWatch {
                 }
 
                 pause = (began.elapsed() * PAUSE_FACTOR).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX);
+                checked = Instant::now();
             }
         };
         std::thread::Builder::new().name("tables".to_owned()).spawn(watch).map_err(Diagnostic::internal)?;

@@ -183,6 +183,14 @@ groups:
           summary: "The replication slot of {{ $labels.namespace }}/{{ $labels.pod }} retains much WAL"
           description: "Source {{ $labels.source }} makes PostgreSQL keep {{ $value | humanize1024 }}B, which can fill its disk."
           runbook: A slot advances with each checkpoint; check that the job keeps up and completes them.
+      - alert: TideraceTablePaused
+        expr: max by (namespace, pod, table) (tiderace_table_state{state="paused"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Table {{ $labels.table }} of {{ $labels.namespace }}/{{ $labels.pod }} is not being copied"
+          description: Its target gets no changes, while the job copies the other tables.
+          runbook: The job's condition Warning and its log have the reason and what to do.
   - name: tiderace-workers
     rules:
       - alert: TideraceWorkerMissing

@@ -21,13 +21,14 @@ const PORT: u16 = 29091;
 /// Error metrics that a healthy cluster may lack: a labelled counter appears only after its first increment.
 const SHOWN_AFTER_AN_ERROR: [&str; 1] = ["tiderace_operator_reconcile_errors_total"];
 /// Metrics of connectors and features that this scenario doesn't use. They must be in the generated reference instead.
-const OF_OTHER_JOBS: [&str; 7] = [
+const OF_OTHER_JOBS: [&str; 8] = [
     "tiderace_copies",
     "tiderace_copies_wanted",
     "tiderace_connector_behind_records",
     "tiderace_connector_waiting",
     "tiderace_failover_at_risk",
     "tiderace_slot_retained_bytes",
+    "tiderace_table_state",
     "tiderace_watermark_held_seconds",
 ];
 /// Metrics that only autoscaled jobs have. The scenario of the autoscaler checks them.

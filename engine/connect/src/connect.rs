@@ -44,6 +44,8 @@ pub use crate::traits::any_source::Source;
 #[doc(hidden)]
 pub use crate::traits::composite;
 #[doc(hidden)]
+pub use crate::traits::copy;
+#[doc(hidden)]
 pub use crate::traits::exactly_once;
 #[doc(hidden)]
 pub use crate::traits::hints::ScanHints;

@@ -36,6 +36,13 @@ impl HeldPieces {
         self.lock().clear();
     }
 
+    /// Call when these pieces are committed. A table that is held back alone commits none.
+    pub fn release_with(&self, pieces: &[String]) {
+        if !pieces.is_empty() {
+            self.release();
+        }
+    }
+
     /// The held pieces.
     #[must_use]
     pub fn pieces(&self) -> Vec<String> {

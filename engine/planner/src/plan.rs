@@ -4,6 +4,8 @@
 
 pub use crate::batch::view_query::ViewQuery;
 pub use crate::edit::databases::TableCheck;
+#[doc(hidden)]
+pub use crate::edit::databases::TableStatus;
 pub use crate::edit::{OperatorVerdict, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 pub use crate::explain::ExplainFormat;
 pub use crate::explain::analyze::Analysis;

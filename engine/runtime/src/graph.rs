@@ -45,6 +45,13 @@ impl Graph {
         sinks
     }
 
+    /// The name of the source at the start of a node's first inputs.
+    pub(crate) fn first_source<'a>(&'a self, node: &'a NodeSpec) -> Option<&'a str> {
+        let first_input = |node: &&NodeSpec| node.inputs.first().map(|input| &self.nodes[input.from.0 as usize]);
+        let first = std::iter::successors(Some(node), first_input).last()?;
+        matches!(first.role, Role::Source(_)).then_some(first.name.as_str())
+    }
+
     /// Lets the sources find each other ([`crate::connect::LinkedSource::link`]); returns their warnings.
     #[must_use]
     pub fn link_sources(&self) -> Vec<Diagnostic> {

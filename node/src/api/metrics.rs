@@ -78,6 +78,8 @@ metrics! {
     STANDING_STILL = Gauge "tiderace_standing_still" [] "1 while this worker reads no rows and waits for a server or for its state; otherwise 0.";
     PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records skipped by a connector: tombstones, records deleted before they were read, and rows rejected by a sink's server.";
     RETAINED = Gauge "tiderace_slot_retained_bytes" ["source"] "WAL retained for a source's replication slot, measured every 30 s. Absent without a permanent slot.";
+    TABLE_STATE = Gauge "tiderace_table_state" ["table", "state"] "1 for the state that a table of a copied database is in: `loading`, `following` or `paused`.";
+    TABLE_REPLACED = Gauge "tiderace_table_replaced_values" ["table"] "Values of a copied table that its target can't hold, since the table's last load began.";
     NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Input rows of a plan node.";
     NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Output rows of a plan node, excluding late and rejected rows.";
     NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State size of a node; for a sink, the rows buffered for the current epoch.";
@@ -322,6 +324,11 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     connectors(page, &moment.silent, &moment.connectors)?;
     for (source, slot) in &moment.slots {
         page.set(RETAINED, &[source], slot.retained_bytes as f64)?;
+    }
+
+    for table in &moment.tables {
+        page.set(TABLE_STATE, &[&table.name, table.state], 1.0)?;
+        page.set(TABLE_REPLACED, &[&table.name], table.replaced_values as f64)?;
     }
 
     for (core, queue) in moment.queues.iter().enumerate() {

@@ -21,6 +21,7 @@ use tiderace_crds::admin::{DropSlotsReply, Problem, StopMode, WorkerState};
 use tiderace_engine::connect::{Secrets, SinkRef, Slot, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::operators::{PORT_LATE, PORT_REJECTED};
+use tiderace_engine::plan::{TableCheck, TableStatus};
 use tiderace_engine::runtime::graph::Graph;
 use tiderace_engine::runtime::{Job, NodeKind, QueueUse, SilentSource, WarmState};
 use tiderace_engine::sync::lock;
@@ -112,6 +113,7 @@ pub(crate) struct Moment {
     pub silent: Vec<SilentSource>,
     pub connectors: Vec<ConnectorReport>,
     pub slots: Vec<(String, Slot)>,
+    pub tables: Vec<TableStatus>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
 }
@@ -175,6 +177,8 @@ struct Facts {
     /// By lost worker that this process runs.
     taken_over_connectors: BTreeMap<usize, Vec<ConnectorReport>>,
     slots: Slots,
+    /// Set if the job copies a database.
+    table_check: Option<TableCheck>,
     /// Whether the checkpoints, which need the slots, may outlive the working directory.
     keeps_slots: bool,
     started: Option<Started>,
@@ -602,6 +606,8 @@ impl Host {
         let elapsed = self.began.elapsed();
         let mut facts = lock(&self.facts);
         let slots = facts.slots.taken();
+        let tables = facts.table_check.iter().flat_map(TableCheck::statuses);
+        facts.notices.paused_tables = tables.filter_map(|table| table.reason).collect();
         facts.notices.checkpoint_wait = job.checkpoint_waits_for();
         let all = with_other_waits(connectors.clone(), facts.taken_over_connectors.values().flatten());
         facts.notices.observe(elapsed, &silent, &all, &slots);

@@ -19,6 +19,8 @@ const REASON_TIMEOUT: Duration = Duration::from_secs(5);
 /// The burst size; after a burst, one change is allowed per interval.
 const CHANGES_IN_A_ROW: u32 = 6;
 const CHANGE_INTERVAL: Duration = Duration::from_secs(300);
+/// The metrics have the others.
+const PAUSED_TABLES_MAX: usize = 10;
 
 /// Times count from the start of the process.
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(crate) struct Notices {
     pub unserved_views: Vec<String>,
     /// How the tables of a copied database have changed. It lasts until the end of the deploy epoch.
     pub changed_tables: Option<String>,
+    /// Why tables of a copied database are paused.
+    pub paused_tables: Vec<String>,
     /// What the workers lack for their copies or for a failover, and whether this one lacks CPU time.
     pub shortages: Vec<Notice>,
     /// How many current copies each worker's state has.
@@ -115,7 +119,8 @@ impl Notices {
 
         let unserved = self.unserved_views.iter().map(|message| (Notice::VIEW_NOT_SERVED, message.clone()));
         let tables = self.changed_tables.iter().map(|message| (Notice::TABLES_CHANGED, message.clone()));
-        let all = held.chain(waits).chain(slots).chain(missing).chain(unserved).chain(tables);
+        let paused = self.paused_tables.iter().take(PAUSED_TABLES_MAX).map(|message| (Notice::TABLE_PAUSED, message.clone()));
+        let all = held.chain(waits).chain(slots).chain(missing).chain(unserved).chain(tables).chain(paused);
         let all = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message });
         let notices: Vec<_> = all.chain(self.shortages.iter().cloned()).collect();
 

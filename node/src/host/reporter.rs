@@ -205,6 +205,7 @@ impl Events for Reporter<'_> {
             clients.watch(self.group.ordinal, &run.job);
         }
         lock(&host.facts).sources = run.plan.graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
+        lock(&host.facts).table_check = run.plan.table_check();
         host.note_draining();
 
         let span =
@@ -298,6 +299,7 @@ impl Events for Reporter<'_> {
             let mut facts = lock(&host.facts);
             facts.load = Default::default();
             facts.sources = Default::default();
+            facts.table_check = None;
         }
 
         // Before the job's end is published, after which the process may exit.

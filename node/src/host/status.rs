@@ -7,6 +7,7 @@ use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, StatusReply};
 use tiderace_crds::admin::{ExceptionsReply, Notice};
 use tiderace_engine::connect::SourceRef;
 use tiderace_engine::error::Code;
+use tiderace_engine::plan::TableCheck;
 use tiderace_engine::runtime::{JobProgress, NodeKind};
 
 use super::cluster_status::cluster_status;
@@ -32,9 +33,9 @@ impl Host {
 
     /// The job's current progress.
     pub fn moment(&self) -> Moment {
-        let (planned, slots) = {
+        let (planned, slots, tables) = {
             let facts = lock(&self.facts);
-            (facts.planned.clone(), facts.slots.taken())
+            (facts.planned.clone(), facts.slots.taken(), facts.table_check.as_ref().map(TableCheck::statuses))
         };
         let running = self.running();
 
@@ -45,6 +46,7 @@ impl Host {
             silent: running.as_ref().map(|job| job.silent_sources()).unwrap_or_default(),
             connectors: running.as_ref().map(|job| job.connectors()).unwrap_or_default(),
             slots,
+            tables: tables.unwrap_or_default(),
             queues: running.as_ref().map(|job| job.queues()).unwrap_or_default(),
             exceptions_total: lock(&self.exceptions).total(),
         }

@@ -291,11 +291,15 @@ pub struct CheckArgs {
     pub termination_log: Option<PathBuf>,
 }
 
-/// `check`, with what only the operator passes to it.
+/// `check`, with the flags that [`CheckArgs`] lacks.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckCommand {
     #[command(flatten)]
     pub check: CheckArgs,
+
+    /// Connect to the source of CREATE DATABASE … AS DATABASE, and report the tables that cannot be copied; changes nothing there
+    #[arg(long)]
+    pub connect: bool,
 
     /// With --format json: the revision that wrote the job's state, to compare it with; it need not exist
     #[arg(long, hide = true, default_value = admin::PREVIOUS_DIRECTORY, env = PREVIOUS_DIRECTORY_VARIABLE)]

@@ -12,8 +12,6 @@ use crate::args::RunArgs;
 use crate::exit::Exit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The next start says how.
-const CHANGED: &str = "tables have changed";
 
 /// What outlasts the starts of one command.
 #[derive(Default)]
@@ -25,6 +23,9 @@ pub(crate) struct Restarts {
 }
 
 impl Restarts {
+    /// The next start says how.
+    pub const TABLES_CHANGED: &str = "tables have changed";
+
     /// Calls `start` until no restart is due after it.
     pub fn repeat(arguments: &RunArgs, start: impl Fn(&RunArgs, &Self) -> Exit) -> Exit {
         let restarts = Self::default();
@@ -57,12 +58,12 @@ impl Restarts {
             self.checked.set(Some(Instant::now()));
         }
         let request = (is_time && restore?.has_new_requests()).then_some("requested by `tiderace resync`");
-        self.begin(request.or_else(|| self.tables.borrow().as_ref()?.change().and(Some(CHANGED))))
+        self.begin(request.or_else(|| self.tables.borrow().as_ref()?.change().and(Some(Self::TABLES_CHANGED))))
     }
 
     /// Call it when the job has failed. An answer tells the user why another start may succeed.
     pub fn after_failure(&self, plan: &JobPlan) -> Option<String> {
-        self.begin(TableWatch::check(plan).and(Some(CHANGED)))
+        self.begin(TableWatch::check(plan).and(Some(Self::TABLES_CHANGED)))
     }
 
     /// Makes a restart due if there is a reason, and returns what to tell the user.

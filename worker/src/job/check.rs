@@ -3,8 +3,10 @@
 use serde_json::json;
 use tiderace_crds::admin::v1::PlanCheckReply;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::Role;
 use tiderace_node::job::plan_check::{self, check_file, problem, problems_of, refused};
+use tiderace_node::job::planning::Given;
 use tiderace_node::job::state_diff::Previous;
 use tiderace_node::job::{checkpoints, planning};
 use tiderace_node::job_file::{JobFile, JobText, Jobs, Unusable};
@@ -20,6 +22,11 @@ use crate::output::report::Located;
 
 /// Runs the command.
 pub(crate) fn run(console: &Console, arguments: &CheckCommand) -> Exit {
+    if arguments.connect && arguments.check.format == CheckFormat::Json {
+        let message = "--connect reports as text only";
+        return console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove --format json"));
+    }
+
     let job = &arguments.check.job;
     let text = JobText::read(&job.job);
     if let Ok(text) = &text
@@ -31,22 +38,22 @@ pub(crate) fn run(console: &Console, arguments: &CheckCommand) -> Exit {
                 let message = "--termination-log holds the result of one job, but the file has several";
                 console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove the flag"))
             }
-            CheckFormat::Text => several_as_text(console, job, &jobs),
+            CheckFormat::Text => several_as_text(console, arguments, &jobs),
             CheckFormat::Json => several_as_json(console, job, &jobs),
         };
     }
 
     let file = text.and_then(|text| text.job());
     match arguments.check.format {
-        CheckFormat::Text => one_as_text(console, job, file).err().unwrap_or(Exit::Success),
+        CheckFormat::Text => one_as_text(console, arguments, file).err().unwrap_or(Exit::Success),
         CheckFormat::Json => one_as_json(console, arguments, file),
     }
 }
 
-fn one_as_text(console: &Console, arguments: &JobArgs, file: Result<JobFile, Unusable>) -> Result<(), Exit> {
+fn one_as_text(console: &Console, arguments: &CheckCommand, file: Result<JobFile, Unusable>) -> Result<(), Exit> {
     let file = file.map_err(|unusable| console.refuse_file(&unusable))?;
-    let cores = given::cores_to_plan(arguments, &file).map_err(|error| console.refuse_alone(error))?;
-    let summary = summary(console, arguments, &file, cores)?;
+    let cores = given::cores_to_plan(&arguments.check.job, &file).map_err(|error| console.refuse_alone(error))?;
+    let summary = summary_as_asked(console, arguments, &file, cores)?;
     console.info(&format!("{}: {summary}", file.source.name));
     Ok(())
 }
@@ -61,12 +68,13 @@ fn one_as_json(console: &Console, arguments: &CheckCommand, file: Result<JobFile
     print_json(console, &plan_check::to_json(&reply), reply.valid)
 }
 
-fn several_as_text(console: &Console, arguments: &JobArgs, jobs: &Jobs<'_>) -> Exit {
+fn several_as_text(console: &Console, arguments: &CheckCommand, jobs: &Jobs<'_>) -> Exit {
     let mut invalid = Vec::new();
     for (index, name) in jobs.names.iter().enumerate() {
         let name = printable(&name.to_string());
         let file = for_cluster(jobs, index).map_err(|unusable| console.refuse_file(&unusable));
-        match file.and_then(|file| summary(console, arguments, &file, given::cores_in_cluster(arguments, &file))) {
+        let cores = |file: &JobFile| given::cores_in_cluster(&arguments.check.job, file);
+        match file.and_then(|file| summary_as_asked(console, arguments, &file, cores(&file))) {
             Ok(summary) => console.info(&format!("{name}: {summary}")),
             Err(_) => {
                 console.info(&format!("{name}: has errors"));
@@ -119,10 +127,28 @@ pub(crate) fn summary(console: &Console, arguments: &JobArgs, file: &JobFile, co
     let given = given::to_plan(arguments, file).map_err(|error| console.refuse_alone(error))?;
     let plan = planning::plan_for_workers(file, &given, file.replicas, cores)
         .map_err(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))?;
-    plan_check::check_deployable(&plan, file, &given).map_err(|error| console.refuse_alone(error))?;
+    summary_of_plan(console, file, &given, &plan)
+}
+
+/// Like [`summary`], but with `--connect` for the tables that copied databases have now.
+fn summary_as_asked(console: &Console, arguments: &CheckCommand, file: &JobFile, cores: usize) -> Result<String, Exit> {
+    if !arguments.connect {
+        return summary(console, &arguments.check.job, file, cores);
+    }
+
+    let refuse = |errors: Diagnostics| console.refuse(&Located::in_sql(&errors, file), &errors);
+    let given = given::to_run(&arguments.check.job, file).map_err(|error| console.refuse_alone(error))?;
+    planning::plan_for_workers(file, &given, file.replicas, cores).map_err(refuse)?;
+
+    let planner = planning::planner(file, &given, file.replicas * cores).current_tables(&file.sql).map_err(refuse)?;
+    summary_of_plan(console, file, &given, &planner.plan(&file.sql).map_err(refuse)?)
+}
+
+fn summary_of_plan(console: &Console, file: &JobFile, given: &Given, plan: &JobPlan) -> Result<String, Exit> {
+    plan_check::check_deployable(plan, file, given).map_err(|error| console.refuse_alone(error))?;
 
     let of_storage =
-        Vec::from_iter(checkpoints::changed_meaning(&plan, file).into_iter().chain(checkpoints::too_many_copies(file)));
+        Vec::from_iter(checkpoints::changed_meaning(plan, file).into_iter().chain(checkpoints::too_many_copies(file)));
     let of_operator = Vec::from_iter(plan_check::refused_by_operator(file));
     let notes = [of_operator, plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
     for note in &plan_check::notes(&notes, file) {
@@ -151,7 +177,6 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use tiderace_crds::admin::v1::PlanCheckRequest;
     use tiderace_engine::connect::Secrets;
-    use tiderace_node::job::planning::Given;
     use tiderace_node::job_file::SourceText;
 
     use super::*;

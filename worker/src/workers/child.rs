@@ -328,6 +328,7 @@ impl Reporter {
         counts.warnings.extend(self.group.warnings(self.ordinal));
         counts.is_complete = plan.has_reached_limits(&progress);
         counts.is_abandoned = plan.graph.is_abandoned();
+        counts.wants_restart = plan.requested_restart().is_some();
         self.report(Report::Progress(counts));
     }
 }

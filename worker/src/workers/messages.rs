@@ -137,6 +137,8 @@ pub(super) struct Counts {
     pub is_complete: bool,
     /// Nobody reads what the job prints.
     pub is_abandoned: bool,
+    /// A table of a copied database needs another start.
+    pub wants_restart: bool,
     pub memory_peak_bytes: Option<u64>,
 }
 

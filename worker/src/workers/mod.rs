@@ -412,8 +412,10 @@ impl<'a> Launch<'a> {
                     workers.stop();
                 }
                 None => {
+                    let is_wanted = workers.counts().any(|counts| counts.wants_restart);
+                    let for_tables = || restarts.begin(is_wanted.then_some(Restarts::TABLES_CHANGED));
                     // A restart would not find a temporary directory again.
-                    if let Some(why) = restarts.poll(self.is_named.then_some(&self.restore)) {
+                    if let Some(why) = restarts.poll(self.is_named.then_some(&self.restore)).or_else(for_tables) {
                         screen.say(console, &why);
                         workers.stop();
                     }

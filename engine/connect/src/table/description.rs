@@ -1,6 +1,7 @@
 //! The schema of a table that exists in an external system.
 
 use arrow::datatypes::SchemaRef;
+use serde::{Deserialize, Serialize};
 
 use super::options::Options;
 use crate::connect::Position;
@@ -30,13 +31,16 @@ pub struct ReadTable<'a> {
 }
 
 /// What has happened to a table since a position, apart from logged changes of rows. The greatest counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[doc(hidden)]
 pub enum TableChange {
     /// The position doesn't tell.
     Unknown,
     /// It is the same table.
     Kept,
+    /// It has gained columns that are NULL in all earlier rows, and its source has read none of their values.
+    Extended,
     /// It has its rows, but their values may have changed.
     Rewritten,
     /// It has lost rows.

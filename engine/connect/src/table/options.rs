@@ -4,11 +4,13 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::secrets::{self, Secrets};
 use super::table_options::{is_of_record_format, unknown_option};
 use crate::connect::Connectors;
+use crate::connect::copy::CopyOptions;
 use crate::error::{Code, Diagnostic, Result, Span};
 
 /// The type of an option's value, for its check and for the reference.
@@ -119,6 +121,7 @@ pub struct Options {
     passed: RefCell<BTreeSet<String>>,
     connectors: Connectors,
     settings: BTreeMap<String, String>,
+    copy: Option<Arc<CopyOptions>>,
 }
 
 /// A value and its span.
@@ -183,7 +186,22 @@ impl Options {
     #[doc(hidden)]
     pub fn overridden_by(mut self, other: &Self) -> Self {
         self.values.extend(other.values.clone());
+        self.copy = other.copy.clone().or(self.copy);
         self
+    }
+
+    /// Sets [`Self::copy`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_copy(self, copy: Option<CopyOptions>) -> Self {
+        Self { copy: copy.map(Arc::new), ..self }
+    }
+
+    /// Set for the tables of a copied database.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn copy(&self) -> Option<&Arc<CopyOptions>> {
+        self.copy.as_ref()
     }
 
     /// Whether `key` is given, without marking it as read.

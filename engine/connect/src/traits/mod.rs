@@ -5,6 +5,8 @@ pub mod any_source;
 #[doc(hidden)]
 pub mod composite;
 #[doc(hidden)]
+pub mod copy;
+#[doc(hidden)]
 pub mod exactly_once;
 pub mod hints;
 pub mod history;

@@ -194,6 +194,11 @@ pub trait TwoPhaseCommit {
     fn holds_back(&self, _pieces: &[String]) -> Result<bool> {
         Ok(false)
     }
+    /// Whether its target refers to another table, so that it can't commit while that is held back. Never blocks.
+    #[doc(hidden)]
+    fn has_foreign_keys(&self) -> bool {
+        false
+    }
 }
 
 /// A sink with [`TwoPhaseCommit`] whose output outlasts savepoints and revisions of the job.

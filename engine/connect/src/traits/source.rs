@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::batch::Weights;
 use crate::connect::composite::Continuation;
+use crate::connect::copy::CopiedTable;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, ScanHints, Slot, Source, lookup};
 use crate::error::{Diagnostic, Result};
 use crate::format::filter::RowFilter;
@@ -108,6 +109,12 @@ pub struct SourceCapabilities<'a> {
     /// It can be the live part of a `hybrid` table.
     #[doc(hidden)]
     pub continuation: Option<&'a dyn Continuation>,
+    /// It reads a table of a copied database.
+    #[doc(hidden)]
+    pub copied_table: Option<&'a Arc<CopiedTable>>,
+    /// Its changes reach their sink in order, and only the last of each key counts: earlier ones need not add up.
+    #[doc(hidden)]
+    pub last_change_counts: bool,
 }
 
 impl<'a> SourceCapabilities<'a> {

@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, Field};
 use delta_kernel::table_features::TableFeature;
 use roaring::RoaringTreemap;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_lake::table::{Commit, DataFile, FileRef, Layout, LogEntry, Outcome, SchemaChange, Snapshot, Version};
+use tiderace_lake::table::{Commit, DataFile, FileRef, Layout, LogEntry, Outcome, SchemaChange, Snapshot, SnapshotRef, Version};
 
 use crate::metadata::properties::{self, Properties};
 use crate::metadata::{action_of, partition, schema};
@@ -107,6 +107,11 @@ impl Snapshot for DeltaSnapshot {
 
     fn alter(&self, changes: &[SchemaChange]) -> Result<Outcome> {
         write::definition::alter(&self.state, changes)
+    }
+
+    fn retyped(&self, columns: &[(usize, DataType)]) -> Result<Option<SnapshotRef>> {
+        let state = Arc::new(self.state.retyped(write::definition::retyped(&self.state, columns)?)?);
+        Ok(Some(Arc::new(Self { state, declared: self.declared.clone() })))
     }
 
     fn commit(&self, commit: &Commit) -> Result<Outcome> {

@@ -22,6 +22,8 @@ pub(crate) struct State {
     pub log: Arc<Log>,
     pub version: u64,
     pub metadata: Arc<TableMetadata>,
+    /// The log has yet to get that metadata. See [`tiderace_lake::table::Snapshot::retyped`].
+    pub is_retyped: bool,
     /// The log file that made this version.
     origin: Option<Entry>,
     kernel: OnceLock<SnapshotRef>,
@@ -38,12 +40,28 @@ impl State {
             log: log.clone(),
             version: kernel.version(),
             metadata: Arc::new(TableMetadata::new(log, kernel.table_configuration().clone())),
+            is_retyped: false,
             origin: origin.map_or(Ok(None), |file| log.store.head(&log.file(&file.filename)))?,
             kernel: kernel.into(),
             files: OnceLock::new(),
             markers: Mutex::default(),
             domains: Mutex::default(),
         }))
+    }
+
+    /// This version with metadata that its next commit sets.
+    pub fn retyped(&self, metadata: TableMetadata) -> Result<Self> {
+        Ok(Self {
+            log: self.log.clone(),
+            version: self.version,
+            metadata: Arc::new(metadata),
+            is_retyped: true,
+            origin: self.origin.clone(),
+            kernel: self.kernel.clone(),
+            files: self.files()?.to_vec().into(),
+            markers: self.markers().clone().into(),
+            domains: lock(&self.domains).clone().into(),
+        })
     }
 
     /// The newest version, found without listing the log. `None` if the table has to be opened again.
@@ -88,6 +106,7 @@ impl State {
             log: self.log.clone(),
             version: self.version + 1,
             metadata: self.metadata.clone(),
+            is_retyped: false,
             origin: Some(origin),
             kernel: OnceLock::new(),
             files: files.map(OnceLock::from).unwrap_or_default(),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use iceberg::TableRequirement;
 use iceberg::spec::FormatVersion;
+use iceberg::{TableRequirement, TableUpdate};
 use roaring::RoaringTreemap;
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_lake::store::Store;
@@ -60,6 +60,15 @@ pub(crate) struct State {
     pub metadata: Arc<Metadata>,
     /// `None` before the first commit.
     pub record: Option<Arc<SnapshotRecord>>,
+    /// Set if `metadata` has a schema that the table has yet to get.
+    pub retyped: Option<Retyped>,
+}
+
+/// See [`tiderace_lake::table::Snapshot::retyped`].
+pub(crate) struct Retyped {
+    /// As the catalog has it.
+    pub stored: Arc<Metadata>,
+    pub updates: Vec<TableUpdate>,
 }
 
 impl State {
@@ -89,13 +98,18 @@ impl State {
         let metadata = self.shared.catalog.load(Snapshots::All)?.filter(|newest| newest.id == self.metadata.id);
         Ok(metadata.map(|metadata| {
             let record = metadata.history.head(&self.shared.reference).cloned();
-            Self { shared: self.shared.clone(), metadata, record }
+            Self { shared: self.shared.clone(), metadata, record, retyped: None }
         }))
+    }
+
+    /// The metadata that the catalog has.
+    pub fn stored(&self) -> &Arc<Metadata> {
+        self.retyped.as_ref().map_or(&self.metadata, |retyped| &retyped.stored)
     }
 
     /// Requires that this snapshot and its schema are still the newest.
     pub fn unchanged(&self) -> Vec<TableRequirement> {
-        let table = &self.metadata.table;
+        let table = &self.stored().table;
         vec![
             TableRequirement::UuidMatch { uuid: table.uuid() },
             TableRequirement::RefSnapshotIdMatch { r#ref: self.shared.reference.clone(), snapshot_id: self.id() },

@@ -114,7 +114,14 @@ impl Snapshot for State {
         self.shared.named(definition::alter(self, changes))
     }
 
+    fn retyped(&self, columns: &[(usize, DataType)]) -> Result<Option<SnapshotRef>> {
+        Ok(Some(Arc::new(self.shared.named(definition::retyped(self, columns))?)))
+    }
+
     fn commit(&self, commit: &Commit) -> Result<Outcome> {
+        if self.retyped.is_some() {
+            self.shared.named(commit.check_removes_all(self.files()?.len()))?;
+        }
         self.shared.named(commit::publish(self, commit))
     }
 

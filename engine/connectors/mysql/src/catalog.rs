@@ -121,7 +121,11 @@ impl Description {
             Some(_) => PartitionLists::default(),
         };
 
-        if settings.start != Start::Snapshot && !settings.allows_cascades && variables.hides_cascades() {
+        if settings.start != Start::Snapshot
+            && !settings.allows_cascades
+            && !settings.watches_cascades()
+            && variables.hides_cascades()
+        {
             let [_, definition] = connection.row(&format!("SHOW CREATE TABLE {}", quoted_name(settings)))?;
             if has_cascading_key(&definition) {
                 let hint = format!("remove its CASCADE or SET NULL; if that never takes effect, set '{ALLOW_CASCADES}' = 'true'");

@@ -12,7 +12,7 @@ use crate::catalog::Variables;
 use crate::client::{Attempt, Connection, Server, identifier, literal};
 use crate::jdbc::url::{Address, TableName};
 use crate::key::Index;
-use crate::options::{ALLOW_CASCADES, refuses_cascades};
+use crate::options::{ALLOW_CASCADES, can_reload, refuses_cascades};
 use crate::rows::Form;
 
 /// The most columns of all tables together.
@@ -48,7 +48,7 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
     let mut tables = list(&Server::read(options)?, options.required("database-name")?, options.text("table-name"), purpose)?;
     for table in &mut tables {
         table.options = vec![("table-name".to_owned(), table.name.clone())];
-        if table.description.primary_key.is_empty() {
+        if table.description.primary_key.is_empty() && !can_reload(options) {
             table
                 .description
                 .notes

@@ -88,6 +88,16 @@ impl GtidSet {
         other.0.iter().all(|(origin, ranges)| ranges.iter().all(|range| self.has(origin, *range)))
     }
 
+    /// How many of its transactions `other` lacks.
+    pub fn count_beyond(&self, other: &Self) -> u64 {
+        let overlap = |a: &(u64, u64), b: &(u64, u64)| (a.1.min(b.1) + 1).saturating_sub(a.0.max(b.0));
+        let of_origin = |(origin, ranges): (&Origin, &Vec<(u64, u64)>)| {
+            let shared = |range| other.0.get(origin).into_iter().flatten().map(|theirs| overlap(range, theirs)).sum::<u64>();
+            ranges.iter().map(|range| range.1 - range.0 + 1 - shared(range)).sum::<u64>()
+        };
+        self.0.iter().map(of_origin).fold(0, u64::saturating_add)
+    }
+
     pub fn shares_origin_with(&self, other: &Self) -> bool {
         other.0.keys().any(|origin| self.0.contains_key(origin))
     }
@@ -137,6 +147,8 @@ mod tests {
                 model.push(number);
                 assert!((0..102).all(|number| set.contains(&gtid(number)) == model.contains(&number)), "{set}");
                 assert!(set.includes(&before) && !before.includes(&set));
+                assert_eq!([set.count_beyond(&before), before.count_beyond(&set)], [1, 0]);
+                assert_eq!(set.count_beyond(&GtidSet::default()), model.len() as u64);
                 let mut undone = set.clone();
                 undone.remove(&gtid(number));
                 assert_eq!(undone, before);

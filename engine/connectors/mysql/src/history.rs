@@ -1,5 +1,6 @@
 //! What has become of tables since a checkpoint. Only the log tells a table that was altered from one that was created again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tiderace_base::error::Result;
@@ -25,9 +26,10 @@ pub fn read(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChan
         if let Some((mut offset, log)) = offset.zip(LogOffset::read(table.position)?) {
             let columns = Vec::from_iter(table.columns.iter().map(|name| name.to_lowercase()));
             offset.types.retain(|name, _| columns.contains(name));
+            let unexplained = BTreeSet::from_iter(columns.into_iter().filter(|name| !offset.types.contains_key(name)));
             *change = TableChange::Kept;
             gtids = Some(log.gtids);
-            begun.push((table.name, offset, change));
+            begun.push((table.name, offset, unexplained, change));
         }
     }
 
@@ -35,11 +37,20 @@ pub fn read(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChan
     tracing::info!("reading the log of {server} since the checkpoint, to see how tables have changed");
 
     let scanned = each_statement(&server, &gtids, |statement, variables| {
-        for (table, offset, change) in &mut begun {
+        for (table, offset, unexplained, change) in &mut begun {
             let ignores_case = variables.ignores_case();
-            match statement.check(&Captured { database, table, ignores_case, allows_cascades: true, offset }) {
+            let captured = Captured { database, table, ignores_case, allows_cascades: true, offset };
+            let added = statement.added_null_columns(&captured);
+            match statement.check(&captured) {
                 Ok(altered) => offset.alter(altered),
                 Err((found, _)) => **change = found.max(**change),
+            }
+
+            for (name, kind) in added {
+                if unexplained.remove(&name) {
+                    offset.types.insert(name, kind);
+                    **change = (if unexplained.is_empty() { TableChange::Extended } else { TableChange::Kept }).max(**change);
+                }
             }
         }
     });

@@ -7,6 +7,7 @@
 
 mod binlog;
 mod capture;
+mod cascades;
 mod catalog;
 mod charset;
 mod client;
@@ -16,6 +17,7 @@ mod gtid;
 mod history;
 mod jdbc;
 mod key;
+mod lag;
 mod offset;
 mod options;
 mod reader;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
 
+use crate::cascades::Cause;
 use crate::gtid::{Gtid, GtidSet};
 use crate::statements::{Altered, PartitionLists};
 
@@ -49,6 +50,12 @@ pub struct TableOffset {
     /// keep to those until the next snapshot.
     #[serde(default)]
     pub has_server_charsets: bool,
+    /// The columns that were added since the snapshot began, in lower case. They are NULL in the rows that lack them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub added: BTreeSet<String>,
+    /// Those of all foreign keys that the table has had since then: the log may still have changes from before one was dropped.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub causes: BTreeSet<Cause>,
 }
 
 /// A primary key, as SQL literals.
@@ -116,10 +123,6 @@ impl TableOffset {
 
     pub fn is_complete(&self) -> bool {
         self.progress == Progress::Complete
-    }
-
-    pub fn is_consistent(&self) -> bool {
-        self.is_complete() && self.partial.is_empty()
     }
 }
 

@@ -1,9 +1,12 @@
 //! The options of `mysql-cdc`, by Flink CDC's names.
 
+use std::sync::Arc;
+
 use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
+use tiderace_connect::connect::copy::{CopiedTable, ReplacedValues};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
 use tiderace_connect::format::columns::{FieldSet, sql_type};
@@ -65,7 +68,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("scan.snapshot.", "remove the option: rows are streamed"),
     ("chunk-", "remove the option: one reader takes the snapshot, in the order of the primary key"),
     ("connect.max-retries", "remove the option: the job waits for a server that it has reached before"),
-    ("connection.pool.", "remove the option: a job has at most two connections for all tables of a server"),
+    ("connection.pool.", "remove the option: all tables of a server share their connections"),
     ("debezium.", "remove the option: Debezium is not used"),
     ("jdbc.properties.", "remove the option: no JDBC driver is used"),
 ];
@@ -131,6 +134,9 @@ pub struct Settings {
     pub allows_cascades: bool,
     pub is_upsert: bool,
     pub is_aligned: bool,
+    /// Set if it follows a table of a copied database.
+    pub copied: Option<Arc<CopiedTable>>,
+    pub replaced_values: Option<ReplacedValues>,
 }
 
 pub fn is_upsert(options: &Options) -> bool {
@@ -139,7 +145,12 @@ pub fn is_upsert(options: &Options) -> bool {
 
 /// Whether a table whose rows a foreign key changes must be refused.
 pub fn refuses_cascades(options: &Options) -> Result<bool> {
-    Ok(start(options)? != Start::Snapshot && !options.bool(ALLOW_CASCADES)?.unwrap_or(false))
+    Ok(start(options)? != Start::Snapshot && !options.bool(ALLOW_CASCADES)?.unwrap_or(false) && !can_reload(options))
+}
+
+/// Whether the table is loaded again after changes that the log doesn't show, or that no key identifies.
+pub fn can_reload(options: &Options) -> bool {
+    options.copy().is_some_and(|copy| copy.can_reload)
 }
 
 impl Settings {
@@ -174,6 +185,8 @@ impl Settings {
             schema: table.schema.clone(),
             origins,
             columns,
+            copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
+            replaced_values: options.copy().and_then(|copy| copy.replaced_values),
             start,
             chunk_rows: options.parsed(CHUNK, "between 1 and 1000000", chunk)?.unwrap_or(8096),
             zone: options.parsed(ZONE, "a time zone such as Asia/Shanghai or +08:00", |text| text.parse().ok())?,
@@ -181,6 +194,16 @@ impl Settings {
             is_upsert,
             is_aligned: options.contains(ALIGNMENT_DRIFT),
         })
+    }
+
+    /// Whether it emits only inserts, and asks for another load after any other change.
+    pub fn is_keyless_copy(&self) -> bool {
+        self.copied.as_ref().is_some_and(|table| !table.has_key)
+    }
+
+    /// Whether it asks for another load when a foreign key may have changed its rows.
+    pub fn watches_cascades(&self) -> bool {
+        !self.allows_cascades && self.copied.as_ref().is_some_and(|table| table.options.can_reload)
     }
 
     /// The table's name in messages.

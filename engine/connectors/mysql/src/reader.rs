@@ -8,11 +8,14 @@ use tiderace_connect::connection::Monitor;
 use tiderace_connect::connection::capture::CaptureThread;
 
 use crate::capture::Capture;
+use crate::lag::Lag;
+use crate::options::Start;
 
 /// What the readers of one capture share.
 #[derive(Debug, Default)]
 pub struct Session {
     pub monitor: Arc<Monitor>,
+    pub lag: Arc<Lag>,
     /// Set before the readers are disconnected, unless the capture was cancelled.
     outcome: OnceLock<Result<()>>,
 }
@@ -26,6 +29,13 @@ pub struct Member {
 impl CaptureThread for Member {
     fn start(&mut self) -> io::Result<()> {
         let Some(mut capture) = self.capture.take() else { return Ok(()) };
+        if capture.settings.start != Start::Snapshot {
+            let session = self.session.clone();
+            let settings = capture.settings.clone();
+            let measure = move || session.lag.measure(&settings.server, &session.monitor);
+            std::thread::Builder::new().name("mysql-lag".into()).spawn(measure)?;
+        }
+
         let session = self.session.clone();
         let thread = std::thread::Builder::new().name("mysql-cdc".into()).spawn(move || {
             let outcome = capture.run();

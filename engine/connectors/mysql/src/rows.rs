@@ -11,6 +11,7 @@ use chrono::{DateTime, Offset, TimeZone};
 use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Result};
+use tiderace_connect::connect::copy::ReplacedCount;
 use tiderace_connect::connect::{Rejected, SourceBatch};
 use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, TextRules, flaw};
@@ -88,6 +89,7 @@ pub struct Batches {
     full: Vec<SourceBatch>,
     /// See [`crate::offset::TableOffset::has_server_charsets`].
     pub has_server_charsets: bool,
+    pub replaced: ReplacedCount,
 }
 
 impl Batches {
@@ -100,6 +102,7 @@ impl Batches {
             bytes: 0,
             full: Vec::new(),
             has_server_charsets: true,
+            replaced: ReplacedCount::default(),
         })
     }
 
@@ -109,7 +112,11 @@ impl Batches {
         let count = self.fields.rows();
         let form = |at: usize| if self.has_server_charsets { forms[at] } else { forms[at].as_on_the_web() };
         let appended = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| match *origin {
-            Origin::Cell(at) => append(column, row.cell(at), form(at), settings.zone),
+            Origin::Cell(at) => append_or_replace(column, row.cell(at), form(at), settings).map(|is_replaced| {
+                if is_replaced {
+                    self.replaced.add(&settings.name, column.field.name(), weight);
+                }
+            }),
             Origin::Database => column.append_text(&settings.database, TextRules::default()),
             Origin::Table => column.append_text(&settings.table, TextRules::default()),
             Origin::Time => {
@@ -149,6 +156,24 @@ impl Batches {
 
     pub fn take(&mut self) -> Result<Vec<SourceBatch>> {
         self.seal().map(|()| std::mem::take(&mut self.full))
+    }
+}
+
+/// Like [`append`], but returns `true` if it has replaced a value that the target of a copy can't hold.
+fn append_or_replace(column: &mut Column, cell: Option<&[u8]>, form: Form, settings: &Settings) -> Decode<bool> {
+    let Some(replaced) = settings.replaced_values else { return append(column, cell, form, settings.zone).map(|()| false) };
+    if replaced.nul
+        && let (Form::Text(charset), Kind::Text(_), Some(bytes)) = (form, &column.kind, cell)
+        && bytes.contains(&0)
+        && let Some(text) = if form == Form::UTF8 { as_text(bytes).map(Cow::from) } else { charset.decode(bytes) }
+    {
+        return column.append_text(&text.replace('\0', "\u{FFFD}"), TextRules::default()).map(|()| true);
+    }
+
+    match append(column, cell, form, settings.zone) {
+        // The slot is NULL.
+        Err(_) if column.field.is_nullable() => Ok(true),
+        appended => appended.map(|()| false),
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::copy::{TableState, Tracker};
 use tiderace_connect::connect::{
     AnySource, CheckpointListener, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource, Position, Resumable,
     SourceCapabilities, SourceReader, SourceRef, TableSpec,
@@ -70,7 +71,7 @@ impl PlannedSource for MysqlSource {
 
     fn declare<'a>(&'a self, capabilities: &mut SourceCapabilities<'a>) {
         capabilities.is_bounded = self.settings.start == Start::Snapshot;
-        capabilities.is_append_only = capabilities.is_bounded && !self.settings.is_upsert;
+        capabilities.is_append_only = capabilities.is_bounded && !self.settings.is_upsert || self.settings.is_keyless_copy();
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
@@ -78,6 +79,9 @@ impl PlannedSource for MysqlSource {
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.linked = Some(self);
+        capabilities.copied_table = self.settings.copied.as_ref();
+        capabilities.last_change_counts =
+            capabilities.copied_table.is_some_and(|table| table.options.is_stateless || !self.settings.is_upsert);
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
@@ -87,8 +91,11 @@ impl PlannedSource for MysqlSource {
 
     fn status(&self) -> ConnectorStatus {
         let (group, place) = self.member();
-        let waits_for = (*place == 0).then(|| lock(&group.run).session.monitor.waiting.get()).flatten();
-        ConnectorStatus { waits_for, ..ConnectorStatus::default() }
+        if *place != 0 {
+            return ConnectorStatus::default();
+        }
+        let session = &lock(&group.run).session;
+        ConnectorStatus { behind: session.lag.transactions(), ..session.monitor.waiting.status() }
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
@@ -104,17 +111,18 @@ impl PlannedSource for MysqlSource {
         let offset = TableOffset::read(position)?.unwrap_or_default();
         let log = LogOffset::read(position)?;
         let mut run = lock(&group.run);
-        let entries = vec![offset.entry()];
+        let tracker = self.settings.copied.as_ref().map(|table| table.track(position, offset.is_complete()));
+        let entries = Vec::from_iter(tracker.iter().map(Tracker::entry).chain([offset.entry()]));
         let mut capture = None;
         if run.opened.is_empty() {
             run.session = Arc::default();
         }
-        run.opened.push((*place, (Table::new(&self.settings, offset, sender)?, log)));
+        run.opened.push((*place, (Table::new(&self.settings, offset, tracker, sender)?, log)));
         if run.opened.len() == group.size {
             run.opened.sort_by_key(|(place, _)| *place);
             let tables = run.opened.drain(..).map(|(_, table)| table).collect();
             let bytes_max = run.job.buffer_bytes / (DELIVERIES_MAX + 2);
-            capture = Some(Capture::new(tables, bytes_max, run.session.monitor.clone())?);
+            capture = Some(Capture::new(tables, bytes_max, run.session.monitor.clone(), run.session.lag.clone())?);
         }
 
         let awaits_start = (self.settings.start == Start::Latest && run.job.checkpoints.is_some()).then(|| run.job.clone());
@@ -133,7 +141,11 @@ impl Resumable for MysqlSource {
 
 impl CheckpointListener for MysqlSource {
     fn is_consistent(&self, positions: &[Position]) -> bool {
-        positions.iter().filter_map(|position| TableOffset::read(position).ok()?).all(|offset| offset.is_consistent())
+        positions.iter().all(|position| {
+            let Ok(Some(offset)) = TableOffset::read(position) else { return true };
+            // The load of a copied table holds back only that table.
+            offset.partial.is_empty() && (offset.is_complete() || TableState::read(position).is_some())
+        })
     }
 }
 

@@ -31,6 +31,9 @@ pub struct Attribute {
     /// Older checkpoints have the default, as their state holds values that were read that way.
     #[serde(default)]
     pub form: TextForm,
+    /// A copy has gained it without a new snapshot, so earlier changes lack it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_added: bool,
 }
 
 /// A subquery for the index that identifies the rows of `table`, an expression for an OID: the primary key, or else a unique key of
@@ -79,6 +82,7 @@ pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attri
             key_index: place.parse().ok(),
             number: number.parse().ok(),
             form: TextForm { is_padded: padded == "t", delimiter: parsed(&delimiter)?, checks_bounds: true },
+            is_added: false,
         })
     };
     rows.into_iter().map(attribute).collect()

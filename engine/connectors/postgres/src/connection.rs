@@ -129,6 +129,13 @@ impl Connection {
         Ok(this)
     }
 
+    /// A `SQL_ASCII` database stores any bytes. To send them as UTF-8 it would fail for the whole row, even in its log.
+    pub fn accept_any_bytes(&mut self) -> PgResult<()> {
+        self.execute(
+            "SELECT set_config('client_encoding', 'SQL_ASCII', false) WHERE current_setting('server_encoding') = 'SQL_ASCII'",
+        )
+    }
+
     /// Shows slow statements in this status.
     pub fn reporting_to(mut self, waiting: &Waiting) -> Self {
         if let Some(probe) = &mut self.probe {

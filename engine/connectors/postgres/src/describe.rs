@@ -8,7 +8,7 @@ use tiderace_base::types::{TIME_DIGITS_MAX, timestamp, timestamp_ltz, with_time_
 use tiderace_connect::connect::{ListedTable, Options, ReadTable, TableChange, TableDescription, jdbc};
 
 use crate::catalog::{key_index, logs_key};
-use crate::cdc::{ONLY_OWN_ROWS, Offset};
+use crate::cdc::{ONLY_OWN_ROWS, Offset, has_gained_null_columns, out_of_reach};
 use crate::connection::{Connection, identifier, literal, parsed};
 use crate::fault::{PgResult, Stop};
 use crate::server::Server;
@@ -29,18 +29,29 @@ const IS_GRANTED: &str = "(has_schema_privilege(n.oid, 'USAGE') AND has_any_colu
 /// Its fields are the columns of [`query`].
 type Row = [String; 17];
 
+/// The key of a table's OID in the metadata of its schema.
+const TABLE_ID: &str = "tiderace.table-id";
+
+/// What tables are listed for.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Jdbc,
+    Capture { needs_key: bool },
+}
+
 pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     if let Some(list) = jdbc::for_mysql(options)?.and_then(|mysql| mysql.lister()) {
         return list(options);
     }
     let condition = options.text("table-name").map(|name| format!("c.oid = {}::regclass", literal(name)));
     let condition = condition.unwrap_or_else(|| format!("{ALL_TABLES} AND {IS_GRANTED}"));
-    with_connection(&crate::jdbc::url::server(options)?, |connection| tables(connection, &condition, false))
+    with_connection(&crate::jdbc::url::server(options)?, |connection| tables(connection, &condition, Purpose::Jdbc))
 }
 
 pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
     let server = Server::of_capture(options)?;
     let table = options.text("table-name");
+    let purpose = Purpose::Capture { needs_key: options.copy().is_none_or(|copy| !copy.can_reload) };
     let found = with_connection(&server, |connection| {
         let schemas = match options.text("schema-name") {
             Some(name) => crate::catalog::named(connection, "nspname", name, "pg_namespace WHERE true")?,
@@ -48,16 +59,19 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
         };
         let granted = format!("{schemas} AND {ALL_TABLES} AND {IS_GRANTED}");
         let Some(table) = table else {
-            let mut all = tables(connection, &granted, true)?;
+            let mut all = tables(connection, &granted, purpose)?;
+            if options.copy().is_some() {
+                note_unpublished(connection, options, &mut all)?;
+            }
             all.extend(denied_tables(connection, &schemas)?);
             return Ok(all);
         };
 
         // A partition is listed only by its own name.
         let exact = format!("{schemas} AND relkind IN ('r', 'p') AND relname = {}", literal(table));
-        match tables(connection, &exact, true)? {
+        match tables(connection, &exact, purpose)? {
             none if none.is_empty() => {
-                tables(connection, &format!("{granted} AND relname ~ {}", literal(&format!("^(?:{table})$"))), true)
+                tables(connection, &format!("{granted} AND relname ~ {}", literal(&format!("^(?:{table})$"))), purpose)
             }
             found => Ok(found),
         }
@@ -72,11 +86,24 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
     }
 }
 
+fn note_unpublished(connection: &mut Connection, options: &Options, tables: &mut [ListedTable]) -> PgResult<()> {
+    let (publication, oids) = out_of_reach(connection, options)?;
+    for table in tables {
+        if table.description.schema.metadata().get(TABLE_ID).is_some_and(|oid| oids.contains(oid)) {
+            table.description.notes.push(format!(
+                "publication {publication} lacks it, and the job may not add it; have its owner run ALTER PUBLICATION {publication} \
+                 ADD TABLE"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Also finds the tables that the user may no longer read.
 pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChange>> {
     with_connection(&Server::of_capture(options)?, |connection| {
         let change = |read: &ReadTable<'_>| {
-            let Some(table) = Offset::read(read.position, 0)?.and_then(|mut offset| offset.tables.pop()) else {
+            let Some(table) = Offset::read(read.position, 0)?.and_then(|offset| offset.all_tables().next().cloned()) else {
                 return Ok(TableChange::Unknown);
             };
 
@@ -87,7 +114,11 @@ pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableC
                 "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
                  WHERE c.oid = {oid} AND nspname = {schema} AND relname = {name} AND NOT relispartition"
             ))?;
-            Ok(if found.is_empty() { TableChange::Dropped } else { TableChange::Kept })
+            Ok(match found[..] {
+                [] => TableChange::Dropped,
+                _ if has_gained_null_columns(connection, &table, &read.columns)? => TableChange::Extended,
+                _ => TableChange::Kept,
+            })
         };
         tables.iter().map(change).collect()
     })
@@ -134,13 +165,13 @@ fn query(condition: &str) -> String {
 }
 
 /// `condition` selects from `pg_class c` and `pg_namespace n`.
-fn tables(connection: &mut Connection, condition: &str, is_capture: bool) -> PgResult<Vec<ListedTable>> {
+fn tables(connection: &mut Connection, condition: &str, purpose: Purpose) -> PgResult<Vec<ListedTable>> {
     let rows: Vec<Row> = connection.rows(&query(condition))?;
     if rows.len() > COLUMNS_MAX {
         let error = Diagnostic::new(Code::InvalidArgument, format!("the tables have more than {COLUMNS_MAX} columns"));
         return Err(error.hint("name the table that you need").into());
     }
-    rows.chunk_by(|one, next| one[..2] == next[..2]).map(|columns| table(columns, is_capture)).collect()
+    rows.chunk_by(|one, next| one[..2] == next[..2]).map(|columns| table(columns, purpose)).collect()
 }
 
 /// The tables that the user may not read, without their columns. `schemas` is a condition on `pg_namespace`.
@@ -158,7 +189,8 @@ fn denied_tables(connection: &mut Connection, schemas: &str) -> PgResult<Vec<Lis
     Ok(rows.into_iter().map(denied).collect())
 }
 
-fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
+fn table(columns: &[Row], purpose: Purpose) -> PgResult<ListedTable> {
+    let is_capture = purpose != Purpose::Jdbc;
     let mut fields = Vec::new();
     let mut key = Vec::new();
     let mut generated = Vec::new();
@@ -173,7 +205,7 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
     key.sort();
     let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, has_children, logs_key, is_primary, ..] =
         &columns[0];
-    let identity = [("tiderace.table-id", oid), ("tiderace.columns-ever", columns_ever)];
+    let identity = [(TABLE_ID, oid), ("tiderace.columns-ever", columns_ever)];
     let columns = Schema::new(fields).with_metadata(identity.map(|(key, value)| (key.to_owned(), value.clone())).into());
     let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(columns)));
     table.namespace = (is_visible != "t").then(|| schema.clone());
@@ -189,12 +221,17 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         // Each child is listed as a table of its own.
         table.options.extend((has_children == "t").then(|| (ONLY_OWN_ROWS.to_owned(), "true".to_owned())));
 
-        if description.primary_key.is_empty() {
+        if description.primary_key.is_empty() && purpose == (Purpose::Capture { needs_key: true }) {
             description.notes.push(
                 "a snapshot needs a primary key that is not deferrable, or a unique key of NOT NULL columns; add one".to_owned(),
             );
         } else if persistence != "p" {
             description.notes.push("only logged tables can be captured".to_owned());
+        } else if description.primary_key.is_empty() && logs_old_rows != "t" {
+            let remedy = "run ALTER TABLE … REPLICA IDENTITY FULL, or add a primary key that is not deferrable";
+            description
+                .notes
+                .push(format!("it has no key, so its updates and deletes would fail once it is published; {remedy}"));
         } else if [is_primary, logs_old_rows, logs_key].iter().all(|flag| *flag != "t") {
             let remedy = "run ALTER TABLE … REPLICA IDENTITY FULL, or USING INDEX with its unique key";
             description.notes.push(format!("it has no primary key, so the server doesn't log which rows change; {remedy}"));

@@ -25,6 +25,10 @@ pub enum Fault {
     Refused { state: String, message: String },
     /// The job can't continue.
     Job(Diagnostic),
+    /// It can't continue with the table of this OID. A copy of a database pauses that table.
+    OfTable(u32, Box<Diagnostic>),
+    /// The copied table of this OID has other columns than when the job was planned.
+    Altered(u32),
     /// See [`Stop`].
     Stopped,
 }
@@ -115,6 +119,8 @@ impl Fault {
                 Diagnostic { hint, ..Diagnostic::new(Code::DatabaseRefused, message) }
             }
             Self::Job(error) => error,
+            Self::OfTable(_, error) => *error,
+            Self::Altered(oid) => Diagnostic::new(Code::CapturedTableChanged, format!("table {oid} of {server} was altered")),
             Self::Stopped => Diagnostic::new(unavailable, format!("the job ended while waiting for {server}")),
         }
     }

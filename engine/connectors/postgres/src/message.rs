@@ -11,6 +11,9 @@ pub struct Body<'a>(pub &'a [u8]);
 /// A value as the server prints it; `None`: NULL.
 pub type Cell<'a> = Option<&'a str>;
 
+/// Stands for a value that is not UTF-8, as a `SQL_ASCII` database may have. No text of the server has this character.
+pub const INVALID_TEXT: &str = "\0";
+
 impl<'a> Body<'a> {
     pub fn array<const N: usize>(&mut self) -> PgResult<[u8; N]> {
         let (first, rest) = self.0.split_first_chunk().ok_or_else(Fault::protocol)?;
@@ -35,17 +38,17 @@ impl<'a> Body<'a> {
     }
 
     #[inline(always)]
-    fn text(&mut self, length: usize) -> PgResult<&'a str> {
+    fn text(&mut self, length: usize) -> PgResult<Option<&'a str>> {
         let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::protocol)?;
         self.0 = rest;
-        as_text(first).ok_or_else(Fault::protocol)
+        Ok(as_text(first))
     }
 
     /// A NUL-terminated string.
     pub fn name(&mut self) -> PgResult<&'a str> {
         let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::protocol)?)?;
         self.u8()?;
-        Ok(name)
+        name.ok_or_else(Fault::protocol)
     }
 
     /// A length-prefixed string.
@@ -53,7 +56,7 @@ impl<'a> Body<'a> {
     pub fn cell(&mut self) -> PgResult<Cell<'a>> {
         match self.u32()? {
             u32::MAX => Ok(None),
-            length => self.text(length as usize).map(Some),
+            length => self.text(length as usize).map(|text| text.or(Some(INVALID_TEXT))),
         }
     }
 }

@@ -10,7 +10,7 @@ use tiderace_connect::format::cells::{self, Cells};
 use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
 use tiderace_connect::format::scalar::{TimestampStandard, ValueError};
 
-use crate::message::Cell;
+use crate::message::{Cell, INVALID_TEXT};
 
 /// Refuses columns for which PostgreSQL has no plain type or array.
 pub fn check(schema: &Schema) -> Result<()> {
@@ -57,6 +57,11 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         }
         return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, but the value is NULL", column.field.name()));
     };
+
+    if text == INVALID_TEXT {
+        column.append_filler();
+        return flaw(Code::FieldType, format!("field '{}' is not valid UTF-8", column.field.name()));
+    }
 
     let text = if form.is_padded { text.trim_end_matches(' ') } else { text };
     let rules = TextRules::default();

@@ -1,7 +1,8 @@
 //! What a source has now, and its copy leaves out.
 
+use super::selection::name_in_target;
 use super::statement::DatabaseCopy;
-use super::tables::{CopiedDatabase, CopiedTable, Stage, name_in_target};
+use super::tables::{CopiedDatabase, CopiedTable, Stage};
 use crate::connect::ListedTable;
 
 impl DatabaseCopy {
@@ -16,6 +17,7 @@ impl DatabaseCopy {
             self.exclusions.remove_columns(&mut table, &copied.map(CopiedTable::known_columns).unwrap_or_default());
             let sentences = match copied {
                 Some(copied) if !table.is_denied => self.omitted_columns(copied, table),
+                _ if let Some(reason) = database.paused.get(&self.source.of(&name)) => vec![reason.clone()],
                 _ => {
                     let why = self.obstacle(&table).unwrap_or("the job has not taken it up");
                     vec![format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))]

@@ -7,7 +7,9 @@ use regex::Regex;
 
 use super::exclusions::{Exclusions, whole};
 use super::tables::{CopiedDatabase, CopiedDatabases, CopiedTable, Stage};
-use crate::connect::jdbc::SCHEMA_EVOLUTION;
+use crate::connect::copy::{CopyOptions, ReplacedValues};
+use crate::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
+use crate::connect::table_options::ON_ERROR;
 use crate::connect::{Connectors, ListedTable, Options, Secrets};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
@@ -23,6 +25,9 @@ const TEXT_COLUMNS: &str = "columns.as-text";
 const TYPE_WIDENING: &str = "delta.enableTypeWidening";
 const COLUMN_MAPPING: &str = "delta.columnMapping.mode";
 const TABLE_PATH: &str = "table-path";
+const CHANGELOG_MODE: &str = "changelog-mode";
+/// PostgreSQL's types that a job knows as STRING, and that a target in PostgreSQL gets too.
+const KEPT_TYPES: [&str; 3] = ["numeric", "uuid", "jsonb"];
 const POSTGRES_NAME_BYTES_MAX: usize = 63;
 const MYSQL_NAME_LETTERS_MAX: usize = 64;
 /// The options that name one table.
@@ -173,6 +178,42 @@ impl DatabaseCopy {
         if is_mysql { self.exclusions.of_migrations(listed) } else { BTreeSet::new() }
     }
 
+    /// `None` if the sources start without a load.
+    fn copy_options(&self) -> Option<CopyOptions> {
+        let delivery = Delivery::read(&self.sink_options).ok();
+        let replaced_values =
+            ReplacedValues { nul: self.kind == TargetKind::Postgres, non_finite: self.kind == TargetKind::Mysql };
+        let has_policy = [&self.source_options, &self.sink_options].iter().any(|options| options.contains(ON_ERROR));
+
+        let has_load = self.source_options.text("scan.startup.mode").is_none_or(|mode| mode.eq_ignore_ascii_case("initial"));
+        has_load.then(|| CopyOptions {
+            can_reload: delivery.is_some_and(|of| !of.allows_partial_commits && of.is_exactly_once != Some(false)),
+            follows_changes: self.behavior != Behavior::Exception,
+            replaced_values: (!has_policy).then_some(replaced_values),
+            ..CopyOptions::default()
+        })
+    }
+
+    /// Whether a table can be loaded again without a request.
+    pub(super) fn can_reload(&self) -> bool {
+        self.copy_options().is_some_and(|copy| copy.can_reload)
+    }
+
+    /// The options that list its tables.
+    pub(crate) fn listing_options(&self) -> Options {
+        self.source_options.clone().with_copy(self.copy_options())
+    }
+
+    /// Whether the target gets the source's type for a column that the job knows as STRING.
+    pub(super) fn keeps_type(&self, of_source: &str) -> bool {
+        let is_from_postgres = self.source_options.text("connector") == Some(POSTGRES_CDC);
+        is_from_postgres && self.kind == TargetKind::Postgres && KEPT_TYPES.contains(&of_source)
+    }
+
+    pub(super) fn is_copied_as_text(&self, table: &str, column: &str) -> bool {
+        self.text_columns.as_ref().is_some_and(|pattern| pattern.is_match(&format!("{table}.{column}")))
+    }
+
     /// Whether the sink can create a table or a column of this name.
     pub(super) fn accepts_name(&self, name: &str) -> bool {
         let fits = match self.kind {
@@ -191,8 +232,7 @@ impl DatabaseCopy {
             TargetKind::Mysql => of_source.starts_with("ARRAY"),
             TargetKind::Iceberg | TargetKind::Postgres => false,
         };
-        let is_chosen = self.text_columns.as_ref().is_some_and(|pattern| pattern.is_match(&format!("{table}.{column}")));
-        if is_text || is_chosen { "STRING".to_owned() } else { of_source }
+        if is_text || self.is_copied_as_text(table, column) { "STRING".to_owned() } else { of_source }
     }
 
     /// Few readers open a Delta table whose columns may be widened, so its numbers get the widest types at once.
@@ -211,10 +251,14 @@ impl DatabaseCopy {
         let placeholder = CopiedDatabase::placeholder(if has_schemas { &["schema-name", "table-name"] } else { &["table-name"] });
         let mut statements = Vec::new();
         for (name, table) in database.unwrap_or(&placeholder).tables.iter().filter(|(_, table)| table.stage != Stage::Gone) {
-            let source_options = table.options.iter().fold(self.source_options.clone(), |all, (key, value)| {
-                if key == "changelog-mode" && all.contains(key) { all } else { all.with(key, value) }
+            let copy = self.copy_options().map(|copy| CopyOptions {
+                is_stateless: table.is_stateless,
+                failed_loads: table.failed_loads,
+                column_types: table.kept_types.clone(),
+                ..copy
             });
-            let mut options = [self.options_of_sink(name, table), source_options].into_iter();
+            let options = [self.options_of_sink(name, table), self.options_of_source(table)];
+            let mut options = options.into_iter().map(|options| options.with_copy(copy.clone()));
             for mut statement in normalize::parse_generated(self.sql(name, table), self.span)? {
                 if let StatementKind::CreateTable(create) = &mut statement.kind {
                     create.options = options.next().unwrap_or_default();
@@ -224,6 +268,13 @@ impl DatabaseCopy {
         }
 
         Ok(statements)
+    }
+
+    fn options_of_source(&self, table: &CopiedTable) -> Options {
+        let options = table.options.iter().fold(self.source_options.clone(), |all, (key, value)| {
+            if key == CHANGELOG_MODE && all.contains(key) { all } else { all.with(key, value) }
+        });
+        if table.key.is_empty() { options.without(&[CHANGELOG_MODE]) } else { options }
     }
 
     fn options_of_sink(&self, name: &str, table: &CopiedTable) -> Options {
@@ -249,12 +300,13 @@ impl DatabaseCopy {
         options.with("connector", "delta").with(TABLE_PATH, &path)
     }
 
-    /// The sink, the source unless it was dropped, and the INSERT.
+    /// The sink, the source unless it was dropped or paused, and the INSERT.
     fn sql(&self, name: &str, table: &CopiedTable) -> String {
         let create = |database: &DatabaseName, columns: &[(String, String)]| {
             let columns = Vec::from_iter(columns.iter().map(|(name, kind)| format!("{} {kind}", exact(name)))).join(", ");
             let key = Vec::from_iter(table.key.iter().map(|name| exact(name))).join(", ");
-            format!("CREATE TABLE {} ({columns}, PRIMARY KEY ({key}) NOT ENFORCED);", database.sql(name))
+            let key = if key.is_empty() { key } else { format!(", PRIMARY KEY ({key}) NOT ENFORCED") };
+            format!("CREATE TABLE {} ({columns}{key});", database.sql(name))
         };
 
         let stored = table.columns.iter().chain(&table.cleared).map(|(name, kind)| (name.clone(), self.stored_type(kind)));
@@ -267,7 +319,7 @@ impl DatabaseCopy {
                 let values = Vec::from_iter(table.columns.iter().map(|(name, _)| exact(name)));
                 (create(&self.source, &table.columns), values, format!("FROM {}", self.source.sql(name)))
             }
-            Stage::Dropped | Stage::Gone => (String::new(), nulls(&table.columns), "WHERE false".to_owned()),
+            Stage::Paused | Stage::Dropped | Stage::Gone => (String::new(), nulls(&table.columns), "WHERE false".to_owned()),
         };
 
         let values = [values, nulls(&table.cleared)].concat().join(", ");

@@ -1,13 +1,17 @@
 //! Finds the tables of the databases that a job copies. Unlike planning, this does I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::record::JobRecord;
 use super::{RestoreOptions, resync};
+use crate::connect::copy::{self, CopiedTable, TableState};
 use crate::connect::{ListedTable, Position, ReadTable, Secrets, TableChange};
+use crate::databases::changes::{Consequences, Evidence};
 use crate::databases::statement::DatabaseCopy;
-use crate::databases::tables::{Consequences, CopiedDatabases};
+use crate::databases::tables::CopiedDatabases;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::infer;
 use crate::job::JobPlan;
@@ -20,12 +24,63 @@ pub struct TableCheck {
     copies: Vec<DatabaseCopy>,
     databases: CopiedDatabases,
     secrets: Secrets,
+    tables: Vec<Arc<CopiedTable>>,
+    checkpoint_interval: Duration,
+}
+
+/// The state of a table of a copied database.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct TableStatus {
+    /// The name of its source.
+    pub name: String,
+    /// `loading`, `following` or `paused`.
+    pub state: &'static str,
+    /// Why it is paused.
+    pub reason: Option<String>,
+    /// The values that its target can't hold, since its load began.
+    pub replaced_values: u64,
+}
+
+impl TableStatus {
+    fn new(name: &str, state: Option<&TableState>, reason: Option<&String>) -> Self {
+        let unpaused = if state.is_some_and(TableState::is_loaded) { "following" } else { "loading" };
+        Self {
+            name: name.to_owned(),
+            state: if reason.is_some() { "paused" } else { unpaused },
+            reason: reason.cloned(),
+            replaced_values: state.map_or(0, |state| state.replaced_values),
+        }
+    }
 }
 
 impl TableCheck {
     /// The first difference; the job must then start again. Does I/O, and fails if a database can't be asked.
     pub fn change(&self) -> Result<Option<String>> {
-        self.change_assuming(TableChange::Unknown)
+        Ok(self.change_assuming(TableChange::Unknown)?.or_else(|| self.requested_restart()))
+    }
+
+    /// Why a source of this process wants the job to start again. Never blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requested_restart(&self) -> Option<String> {
+        copy::restart_reason(&self.tables, self.checkpoint_interval)
+    }
+
+    /// Empty unless this process reads the tables. Never blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn statuses(&self) -> Vec<TableStatus> {
+        let of_source = |table: &Arc<CopiedTable>| {
+            let state = table.state()?;
+            Some(TableStatus::new(&table.name, Some(&state), state.pause.as_ref().map(|pause| &pause.reason)))
+        };
+        let mut statuses = Vec::from_iter(self.tables.iter().filter_map(of_source));
+        if !statuses.is_empty() {
+            let paused = self.databases.values().flat_map(|database| &database.paused);
+            statuses.extend(paused.map(|(name, reason)| TableStatus::new(name, None, Some(reason))));
+        }
+        statuses
     }
 
     /// Like [`Self::change`], but any DDL on a table counts, as it may be why the job has failed.
@@ -50,11 +105,21 @@ impl TableCheck {
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
             Ok(tables.iter().map(|(_, columns)| if columns.is_empty() { TableChange::Unknown } else { history }).collect())
         };
+        let evidence = Evidence {
+            is_requested: &|_| false,
+            ask: &ask,
+            states: &BTreeMap::new(),
+            checkpoint_interval: self.checkpoint_interval,
+        };
         for copy in &self.copies {
             let Some(before) = self.databases.get(&copy.key()) else { continue };
             let mut found = Consequences::default();
-            let change = match copy.follow(Some(before), list(copy, &self.secrets)?, &|_| false, &ask, &mut found) {
-                Ok(now) => found.changes.into_iter().chain(now.warnings).find(|text| !before.warnings.contains(text)),
+            let change = match copy.follow(Some(before), list(copy, &self.secrets)?, &evidence, &mut found) {
+                Ok(now) => {
+                    let ended = before.paused.keys().filter(|table| !now.paused.contains_key(*table));
+                    let ended = ended.map(|table| format!("table `{table}` is no longer paused"));
+                    found.changes.into_iter().chain(now.warnings).chain(ended).find(|text| !before.warnings.contains(text))
+                }
                 Err(error) => Some(error.message),
             };
             if change.is_some() {
@@ -79,7 +144,24 @@ impl JobPlan {
     pub fn table_check(&self) -> Option<TableCheck> {
         let Planner { databases, secrets, .. } = self.planner();
         let copies = self.copies();
-        (!copies.is_empty()).then(|| TableCheck { copies, databases: databases.clone(), secrets: secrets.clone() })
+        (!copies.is_empty()).then(|| TableCheck {
+            copies,
+            databases: databases.clone(),
+            secrets: secrets.clone(),
+            tables: self.copied_tables(),
+            checkpoint_interval: self.settings.checkpoint_interval,
+        })
+    }
+
+    /// See [`TableCheck::requested_restart`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requested_restart(&self) -> Option<String> {
+        copy::restart_reason(&self.copied_tables(), self.settings.checkpoint_interval)
+    }
+
+    fn copied_tables(&self) -> Vec<Arc<CopiedTable>> {
+        self.graph.sources().filter_map(|(_, source)| source.capabilities().copied_table.cloned()).collect()
     }
 }
 
@@ -120,6 +202,11 @@ pub(super) fn follow_tables(
     let is_requested =
         |table: &str| requests.iter().any(|request| request.table.as_ref().is_none_or(|name| resync::is_name_of(name, table)));
 
+    let positions =
+        checkpoint.filter(|_| !stored.is_empty()).map(StoredCheckpoint::first_positions).transpose()?.unwrap_or_default();
+    let states = BTreeMap::from_iter(positions.iter().filter_map(|(name, at)| Some((name.clone(), TableState::read(at)?))));
+    let checkpoint_interval = job.settings.checkpoint_interval;
+
     let mut databases = CopiedDatabases::new();
     for copy in &job.copies() {
         let mut before = stored.remove(&copy.key());
@@ -128,9 +215,10 @@ pub(super) fn follow_tables(
         }
 
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
-            history(copy, checkpoint, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
+            history(copy, &positions, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
         };
-        let now = list(copy, secrets).and_then(|listed| copy.follow(before.as_ref(), listed, &is_requested, &ask, &mut found));
+        let evidence = Evidence { is_requested: &is_requested, ask: &ask, states: &states, checkpoint_interval };
+        let now = list(copy, secrets).and_then(|listed| copy.follow(before.as_ref(), listed, &evidence, &mut found));
         let now = match (now, before) {
             // The job waits for the server, and then notices any change.
             (Err(Diagnostic { code: Code::SourceUnavailable, .. }), Some(before)) => before,
@@ -143,18 +231,17 @@ pub(super) fn follow_tables(
 }
 
 fn list(copy: &DatabaseCopy, secrets: &Secrets) -> Result<Vec<ListedTable>> {
-    infer::list_with_denied(&copy.source_options).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
+    infer::list_with_denied(&copy.listing_options()).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
 }
 
 fn history(
     copy: &DatabaseCopy,
-    checkpoint: Option<&StoredCheckpoint>,
+    positions: &BTreeMap<String, Position>,
     tables: Vec<(&str, Vec<&str>)>,
 ) -> Result<Vec<TableChange>> {
     let options = &copy.source_options;
     let connector = options.connectors().require(options.required("connector")?)?;
-    let Some((history, checkpoint)) = connector.history().zip(checkpoint) else { return Ok(Vec::new()) };
-    let positions = checkpoint.first_positions()?;
+    let Some(history) = connector.history() else { return Ok(Vec::new()) };
     let unread = Position::new();
     let read = |(name, columns)| ReadTable { name, columns, position: positions.get(&copy.source.of(name)).unwrap_or(&unread) };
     history(options, &Vec::from_iter(tables.into_iter().map(read)))

@@ -55,6 +55,7 @@ impl Planner {
             planner.plan_for_state(sql, Box::new(fresh), stored, &options, found.ended)
         })?;
         restore.changes = found.changes;
+        restore.migration.discarded = found.discarded;
         Ok(restore)
     }
 
@@ -77,7 +78,8 @@ impl Planner {
             let outline = Outline::with_ids(&plan, &BTreeMap::new());
 
             // A new job writes all its rows anyway. Where it can, it also deletes those that the targets had before.
-            let possible = plan.resync_requests().iter().filter_map(|request| Resync::select(&outline, [request], false).ok());
+            let requests = plan.resync_requests().iter().chain(&options.resync);
+            let possible = requests.filter_map(|request| Resync::select(&outline, [request], false).ok());
             let replaced = possible.flat_map(|resync| resync.replaced_tables(&outline)).collect();
             let outcome = Outcome { replaced, ..Outcome::uniform(&outline, None) };
             drop(outline);

@@ -3,7 +3,7 @@
 //!
 //! A checkpoint is complete when all workers have done so. No core begins the next one before, so at most one is in flight.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,14 +18,15 @@ use super::mirror::{Mirror, Replication};
 use super::moves::Moves;
 use super::offline::{self, Leftovers, Offline, OfflineTable, SinkRun};
 use super::postpone::Postponement;
-use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
+use super::publisher::{Batch, Hold, Publisher, Tables, aborted, free_bytes};
 use super::refused::{self, RefusedRows};
 use super::remote::Remote;
 use super::revisions::{Revisions, checkpoint_in, table_of};
 use crate::checkpoint::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
 use crate::cluster::standbys::Standbys;
+use crate::connect::copy::TableState;
 use crate::connect::outbox::Outbox;
-use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkCapabilities, SinkRef, SourceRef};
+use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkCapabilities, SinkRef, SourceRef, TwoPhaseCommit};
 use crate::control::{Control, at_node};
 use crate::defects::Defect;
 use crate::error::Result;
@@ -64,6 +65,8 @@ pub(crate) struct Coordinator {
     mirror: Option<Arc<dyn Mirror>>,
     /// The sources that follow checkpoints.
     followers: Vec<(String, SourceRef)>,
+    /// For each sink node that copies a table of a database, the index of its source among the followers.
+    copies: BTreeMap<String, usize>,
     /// The result of [`crate::connect::TwoPhaseCommit::begin_checkpoints`] for each of `sinks`.
     committed: OnceLock<Vec<bool>>,
     /// Whether the run may do without sinks whose target is down.
@@ -122,6 +125,12 @@ impl SinkShare {
     /// Whether its rows become visible with checkpoints.
     pub(crate) fn is_committed(&self) -> bool {
         self.coordinator.committed.get().is_some_and(|committed| committed[self.sink])
+    }
+
+    /// See [`crate::connect::SourceCapabilities::last_change_counts`].
+    pub(crate) fn last_change_counts(&self) -> bool {
+        let Coordinator { copies, followers, sinks, .. } = &*self.coordinator;
+        copies.get(&sinks[self.sink].0).is_some_and(|at| followers[*at].1.capabilities().last_change_counts)
     }
 
     /// Set if the run does without the sink's target.
@@ -247,6 +256,7 @@ impl Coordinator {
                 withheld: Vec::new(),
             }),
             delivered: Wake::default(),
+            copies: copies(graph, &followers),
             followers,
             directory,
         })
@@ -342,7 +352,7 @@ impl Coordinator {
         Leftovers {
             sending: part.and_then(|part| part.sending.as_ref()).map(|sending| leftover(sending.version, &sending.pieces)),
             own: leftover(found.map_or(0, |found| found.version), part.map_or(&[], |part| &part.pieces)),
-            is_consistent: self.is_consistent(),
+            is_consistent: self.hold_at_cut().is_none(),
         }
     }
 
@@ -406,9 +416,10 @@ impl Coordinator {
 
         // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
         let mut part = stored.clone();
+        let discarded = self.directory.start().map_or(&[][..], |start| &start.discarded_tables);
         let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
         for pieces in lists {
-            pieces.retain(|(node, _)| !self.begins_resync(node));
+            pieces.retain(|(node, _)| !self.begins_resync(node) && discarded.iter().all(|table| table != table_of(node)));
         }
 
         let mut earlier = part.sending.as_ref().map(|sending| self.batch(sending.version, found.time_us, &sending.pieces));
@@ -650,10 +661,29 @@ impl Coordinator {
     /// This worker's output of the stored checkpoint, without what sinks hold back.
     fn batch_of(&self, stored: &Checkpoint, part: &Part) -> Result<Batch> {
         let mut batch = self.batch(stored.version, stored.time_us, &part.pieces);
-        if !self.is_consistent() {
-            self.publisher.hold_back(&mut batch)?;
+        if let Some(hold) = self.hold_at_cut() {
+            self.publisher.hold_back(&mut batch, &hold)?;
         }
         Ok(batch)
+    }
+
+    /// The tables that can't show the last cut.
+    fn hold_at_cut(&self) -> Option<Hold> {
+        if !self.is_consistent() {
+            return Some(Hold::All);
+        }
+
+        let tables = &self.publisher.tables.0;
+        let is_loading = |follower: &usize| {
+            self.collected().positions[*follower].iter().filter_map(TableState::read).any(|state| !state.is_loaded())
+        };
+        let loading = BTreeSet::from_iter((0..tables.len()).filter(|at| self.copies.get(&tables[*at].0).is_some_and(is_loading)));
+        if loading.is_empty() {
+            return None;
+        }
+
+        let mut committed = tables.iter().filter_map(|(_, sink)| sink.capabilities().two_phase_commit);
+        Some(if committed.any(TwoPhaseCommit::has_foreign_keys) { Hold::All } else { Hold::Only(loading) })
     }
 
     /// Whether no source is within a snapshot or a transaction at the last cut. Sinks and views commit only such checkpoints.
@@ -746,6 +776,14 @@ impl Coordinator {
         // Each change is complete before the lock is released.
         self.collected.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// See [`Coordinator::copies`].
+fn copies(graph: &Graph, followers: &[(String, SourceRef)]) -> BTreeMap<String, usize> {
+    let copied = followers.iter().enumerate().filter(|(_, (_, source))| source.capabilities().copied_table.is_some());
+    let copied = BTreeMap::from_iter(copied.map(|(at, (name, _))| (name.as_str(), at)));
+    let sinks = graph.nodes.iter().filter(|node| matches!(node.role, Role::Sink(_)));
+    sinks.filter_map(|node| Some((node.name.clone(), *copied.get(graph.first_source(node)?)?))).collect()
 }
 
 /// See [`JobRun::is_new_target`].

@@ -11,6 +11,7 @@
 //! [commit them later](crate::connect::TwoPhaseCommit::defers_commit). A batch with output of an [offline](super::offline) table
 //! stays in the queue.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -39,6 +40,23 @@ type NamedPieces = Vec<(String, Vec<String>)>;
 /// The distinct sinks of a plan, each with the name of its first node; several statements may write to one.
 #[derive(Clone, Debug)]
 pub(super) struct Tables(pub Vec<(String, SinkRef)>);
+
+/// The tables whose output waits for a later checkpoint.
+pub(super) enum Hold {
+    /// A source is within a snapshot or a transaction.
+    All,
+    /// These tables of a copied database are loading, by their index.
+    Only(BTreeSet<usize>),
+}
+
+impl Hold {
+    fn includes(&self, table: usize) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(tables) => tables.contains(&table),
+        }
+    }
+}
 
 /// The output that is published under one version.
 #[derive(Clone, Debug)]
@@ -198,19 +216,21 @@ impl Publisher {
         Self { tables, control, queue: Mutex::default(), changed: Condvar::new(), current: AtomicUsize::new(0) }
     }
 
-    /// Takes out of a batch what its tables hold back while a source is inconsistent.
-    pub fn hold_back(&self, batch: &mut Batch) -> Result<()> {
+    /// Takes out of a batch what its tables hold back.
+    pub fn hold_back(&self, batch: &mut Batch, hold: &Hold) -> Result<()> {
         // An offline table can't be asked, and loses nothing by waiting.
-        for (at, pieces) in std::mem::take(&mut batch.offline) {
+        for (at, pieces) in batch.offline.extract_if(.., |(at, _)| hold.includes(*at)) {
             batch.is_whole = false;
             self.queue().held.push((self.tables.0[at].0.clone(), pieces));
         }
 
-        for ((name, sink), slot) in self.tables.0.iter().zip(&mut batch.tables) {
-            let Some(sink) = sink.capabilities().two_phase_commit else { continue };
+        for (at, ((name, sink), slot)) in self.tables.0.iter().zip(&mut batch.tables).enumerate() {
+            let Some(sink) = sink.capabilities().two_phase_commit.filter(|_| hold.includes(at)) else { continue };
             if sink.holds_back(slot.as_deref().unwrap_or_default()).map_err(|failure| at_node(failure, "sink", name))? {
                 batch.is_whole = false;
-                self.queue().held.extend(slot.take().filter(|pieces| !pieces.is_empty()).map(|pieces| (name.clone(), pieces)));
+                // Tables that commit together must all get the version.
+                let pieces = if matches!(hold, Hold::All) { slot.take() } else { slot.as_mut().map(std::mem::take) };
+                self.queue().held.extend(pieces.filter(|pieces| !pieces.is_empty()).map(|pieces| (name.clone(), pieces)));
             } else if slot.as_deref().is_some_and(SinkCapabilities::is_replacement) {
                 let message = format!("cannot resynchronize sink `{name}`: it would commit before the snapshot is complete");
                 return Err(Diagnostic::new(Code::Unsupported, message)

@@ -51,6 +51,9 @@ pub(crate) struct Start {
     /// See [`Migration::replaced`](crate::restore::Migration::replaced).
     #[serde(default)]
     pub replaced_tables: Vec<String>,
+    /// See [`Migration::discarded`](crate::restore::Migration::discarded).
+    #[serde(default)]
+    pub discarded_tables: Vec<String>,
     /// The state is not from this directory, so the first checkpoint is due at once.
     pub is_imported: bool,
     /// The state is a savepoint's, and the job has a new ID.

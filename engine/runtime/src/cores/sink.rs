@@ -79,6 +79,10 @@ impl SinkStage {
             mode @ (ChangelogMode::Upsert | ChangelogMode::Retract) => Some(Netting::new(schema, mode, &spec.key)?),
         };
 
+        if let Some(netting) = netting.as_mut().filter(|_| share.as_ref().is_some_and(SinkShare::last_change_counts)) {
+            netting.keep_last_changes();
+        }
+
         let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
         let offline = share.as_ref().and_then(SinkShare::offline);
         let needs_undo = needs_undo_log(spec) && !is_committed && offline.is_none();

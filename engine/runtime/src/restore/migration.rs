@@ -15,6 +15,9 @@ pub struct Migration {
     pub backfills: Vec<Backfill>,
     /// The sink tables that get all their rows again, and whose next commit deletes all others.
     pub replaced: Vec<String>,
+    /// The sink tables whose unpublished output is dropped, as it is part of a load that will not end.
+    #[doc(hidden)]
+    pub discarded: Vec<String>,
     /// The stored job's plan. Needed whenever state is rewritten.
     pub old: Option<Graph>,
     /// The time since the checkpoint doesn't count towards times to live.
@@ -74,7 +77,15 @@ impl Migration {
     /// A migration without backfills.
     #[must_use]
     pub fn new(record: String, nodes: Vec<Origin>) -> Self {
-        Self { record, nodes, backfills: Vec::new(), replaced: Vec::new(), old: None, skips_downtime: false }
+        Self {
+            record,
+            nodes,
+            backfills: Vec::new(),
+            replaced: Vec::new(),
+            discarded: Vec::new(),
+            old: None,
+            skips_downtime: false,
+        }
     }
 
     /// Whether it converts records. That may still be refused because of what they are.

@@ -148,6 +148,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         record: migration.record.clone(),
         skips_downtime: migration.skips_downtime,
         replaced_tables: migration.replaced.clone(),
+        discarded_tables: migration.discarded.clone(),
         has_movable_vnodes: stored.is_none_or(StoredCheckpoint::has_movable_vnodes),
         is_imported,
         is_rewound: is_imported && target.new_job,

@@ -37,11 +37,11 @@ impl Pass<'_> {
         })
     }
 
-    /// Warns of files that sinks have not found, and of throttling.
+    /// Warns of files that sinks have not found, of paused tables, and of throttling.
     pub(super) fn reported_warnings(&self) -> Vec<Reason> {
         let notices = || self.reported.into_iter().flat_map(|reported| &reported.notices);
         let of = |kind| notices().filter(move |notice| notice.condition == kind).map(move |one| Reason::new(kind, &one.message));
-        of(Notice::OUTPUT_MISSING).chain(of(Notice::THROTTLED).take(1)).collect()
+        of(Notice::OUTPUT_MISSING).chain(of(Notice::TABLE_PAUSED)).chain(of(Notice::THROTTLED).take(1)).collect()
     }
 
     /// Reports the unsent rows of a stopping worker, if any.

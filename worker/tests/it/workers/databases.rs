@@ -15,29 +15,29 @@ use super::{holds, in_place, until};
 use crate::commands::{assert_refused, command};
 use crate::savepoints::{Running, Site};
 
-const LAKES: &str = "CREATE CATALOG ice WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'ice');
+pub(super) const LAKES: &str = "CREATE CATALOG ice WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'ice');
     CREATE CATALOG delta WITH ('type' = 'delta-catalog');";
 
 /// Its database `shop` is a source, and `copy` a target.
-enum Server {
+pub(super) enum Server {
     Mysql(Mysql),
     Postgres(Postgres),
 }
 
 impl Server {
-    fn mysql() -> Option<Self> {
+    pub fn mysql() -> Option<Self> {
         let server = Mysql::start()?;
         server.sql("CREATE DATABASE copy; GRANT ALL ON copy.* TO reader");
         Some(Self::Mysql(server))
     }
 
-    fn postgres() -> Self {
+    pub fn postgres() -> Self {
         let server = Postgres::start();
         server.run("sql", "CREATE DATABASE shop; CREATE DATABASE copy; ALTER ROLE cdc SUPERUSER PASSWORD 'secret'");
         Self::Postgres(server)
     }
 
-    fn sql_in(&self, database: &str, statements: &str) -> Vec<String> {
+    pub fn sql_in(&self, database: &str, statements: &str) -> Vec<String> {
         match self {
             Self::Mysql(server) => server.sql(&format!("USE {database}; {statements}")),
             Self::Postgres(server) => {
@@ -46,11 +46,11 @@ impl Server {
         }
     }
 
-    fn sql(&self, statements: &str) -> Vec<String> {
+    pub fn sql(&self, statements: &str) -> Vec<String> {
         self.sql_in("shop", statements)
     }
 
-    fn catalog(&self, name: &str) -> String {
+    pub fn catalog(&self, name: &str) -> String {
         let (kind, port, user) = match self {
             Self::Mysql(server) => ("mysql", server.port, "reader"),
             Self::Postgres(server) => ("postgresql", server.port, "cdc"),
@@ -62,17 +62,24 @@ impl Server {
     }
 
     /// Copies `shop` to `target`, which may have options.
-    fn copy(&self, catalog: &str, target: &str, tables: &str) -> String {
+    pub fn copy(&self, catalog: &str, target: &str, tables: &str) -> String {
         let slot = if matches!(self, Self::Postgres(_)) { "/*+ OPTIONS('slot.name' = 'copy') */" } else { "" };
         format!("{} CREATE DATABASE {target} AS DATABASE {catalog}.shop INCLUDING {tables} {slot};", self.catalog(catalog))
     }
 }
 
 /// The rows of a table in a lake, like those of [`Server::sql`].
-fn in_lake(site: &Site, folder: &str, values: &str) -> Vec<String> {
+pub(super) fn in_lake(site: &Site, folder: &str, values: &str) -> Vec<String> {
     let out = command(site, &["query", &format!("SELECT {values} FROM '{folder}' ORDER BY id"), "--format", "csv"]);
     out.rows.lines().skip(1).map(|line| line.replace(',', "|")).chain((out.exit != 0).then_some(out.notes)).collect()
 }
+
+/// Tables that foreign keys change, and one without a key.
+const UNUSUAL: &str = "CREATE TABLE parent (id INT PRIMARY KEY, v INT);
+    CREATE TABLE child (id INT PRIMARY KEY, p INT, v INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE ON UPDATE CASCADE);
+    CREATE TABLE note (id INT PRIMARY KEY, c INT, FOREIGN KEY (c) REFERENCES child (id) ON DELETE SET NULL);
+    CREATE TABLE journal (id INT, v INT);";
+const UNUSUAL_COLUMNS: [(&str, &[&str]); 4] = [("parent", &["v"]), ("child", &["p", "v"]), ("note", &["c"]), ("journal", &["v"])];
 
 /// Makes random changes, and knows each table's columns besides its key.
 struct Changes {
@@ -80,6 +87,9 @@ struct Changes {
     names: u64,
     tables: BTreeMap<String, Vec<String>>,
 }
+
+/// How many kinds of change [`Changes::of_table`] makes.
+const KINDS: usize = 8;
 
 impl Changes {
     fn below(&mut self, limit: usize) -> usize {
@@ -123,10 +133,35 @@ impl Changes {
         sql
     }
 
+    /// Changes the tables of [`UNUSUAL`]. Each statement finds its rows, whatever the others have left.
+    fn of_unusual_tables(&mut self) -> String {
+        let mut sql = String::new();
+        for _ in 0..12 {
+            self.names += 1;
+            let id = 10 + self.names;
+            let rest = self.below(4);
+            match self.below(9) {
+                0..3 => write!(
+                    sql,
+                    "INSERT INTO parent VALUES ({id}, 0); INSERT INTO child VALUES ({id}, {id}, 0);
+                     INSERT INTO note VALUES ({id}, {id});"
+                ),
+                3 => write!(sql, "DELETE FROM parent WHERE id % 4 = {rest};"),
+                4 => write!(sql, "UPDATE parent SET id = id + 1000 * {id} WHERE id % 4 = {rest}; UPDATE child SET v = v + 1;"),
+                5 | 6 => write!(sql, "INSERT INTO journal VALUES ({rest}, NULL), ({rest}, NULL), ({rest}, {id});"),
+                7 => write!(sql, "UPDATE journal SET v = 1 WHERE id = {rest};"),
+                _ => write!(sql, "DELETE FROM journal WHERE id = {rest};"),
+            }
+            .unwrap();
+        }
+
+        sql
+    }
+
     fn of_table(&mut self, server: &Server, kind: usize) -> String {
         let (table, mut columns) = self.any_table();
         let new = self.name("c");
-        let change = match kind % 6 {
+        let change = match kind % KINDS {
             0 => return self.create(),
             1 if self.tables.len() > 2 => {
                 self.tables.remove(&table);
@@ -137,6 +172,11 @@ impl Changes {
             4 => {
                 let (verb, kind) = if matches!(server, Server::Mysql(_)) { ("MODIFY", "") } else { ("ALTER", "TYPE") };
                 format!("{verb} {0} {kind} BIGINT; UPDATE {table} SET {0} = 5000000000 WHERE id < 3", columns[0])
+            }
+            6 => return format!("TRUNCATE {table}; INSERT INTO {table} (id) VALUES (5);"),
+            7 => {
+                columns.push(new.clone());
+                format!("ADD COLUMN {new} INT; UPDATE {table} SET {new} = 8 WHERE id < 6")
             }
             _ => {
                 columns.push(new.clone());
@@ -149,10 +189,17 @@ impl Changes {
     }
 }
 
+pub(super) fn sorted(mut rows: Vec<String>) -> Vec<String> {
+    rows.sort();
+    rows
+}
+
 fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
     let site = Site::new();
     let mut changes = Changes { seed, names: 0, tables: BTreeMap::new() };
     source.sql(&String::from_iter((0..3).map(|_| changes.create())));
+    let identity = if matches!(source, Server::Postgres(_)) { "ALTER TABLE journal REPLICA IDENTITY FULL;" } else { "" };
+    source.sql(&[UNUSUAL, identity, &changes.of_unusual_tables()].concat());
 
     let copies = [("a", "ice.copy"), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
     let copies = copies.map(|(catalog, target)| source.copy(catalog, target, "ALL TABLES")).concat();
@@ -160,10 +207,11 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
 
     let start = |workers: usize| site.start(&format!("run job.sql --checkpoint-dir state --workers {workers} --cores 1"));
     let await_rows = |job: &mut Running, changes: &Changes| {
-        for (table, columns) in &changes.tables {
+        let usual = changes.tables.iter().map(|(table, columns)| (table.as_str(), columns.iter().map(String::as_str).collect()));
+        for (table, columns) in UNUSUAL_COLUMNS.map(|(table, columns)| (table, columns.to_vec())).into_iter().chain(usual) {
             let values = String::from_iter(columns.iter().map(|column| format!("coalesce({column}, -1), "))) + "id";
-            let select = format!("SELECT {values} FROM {table} ORDER BY id");
-            let expected = source.sql(&select);
+            let select = format!("SELECT {values} FROM {table}");
+            let expected = sorted(source.sql(&select));
             let count = format!(
                 "SELECT count(*) FROM information_schema.columns WHERE table_schema IN ('copy', 'public') AND table_name = '{table}'
                  AND column_name IN ('{}')",
@@ -179,7 +227,7 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
             for read in [&in_database as &dyn Fn() -> _, &|| in_lake("ice/copy"), &|| in_lake("delta")] {
                 until(&select, || {
                     assert!(!job.has_exited(), "{}", job.notes());
-                    let found = read();
+                    let found = sorted(read());
                     holds(found == expected, (found, &expected, job.notes()))
                 });
             }
@@ -191,12 +239,14 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
 
     for round in 0..rounds(3, 12) {
         for kind in [2 * round, 2 * round + 5] {
-            source.sql(&[changes.of_rows(), changes.of_table(source, kind), changes.of_rows()].concat());
+            source.sql(
+                &[changes.of_rows(), changes.of_table(source, kind), changes.of_unusual_tables(), changes.of_rows()].concat(),
+            );
             // The kill comes before the job knows of the change, or while it follows it.
             if changes.below(2) == 0 {
                 let restarts = job.notes().matches("resuming").count();
                 job.until("a restart", || true);
-                until("a restart", || holds(kind % 6 != 0 || job.notes().matches("resuming").count() > restarts, ()));
+                until("a restart", || holds(kind % KINDS != 0 || job.notes().matches("resuming").count() > restarts, ()));
                 drop(job);
                 job = start(2 + changes.below(2));
             }
@@ -226,12 +276,12 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     let site = Site::new();
     let create =
         |name: &str| format!("CREATE TABLE {name} (id INT PRIMARY KEY, v INT); INSERT INTO {name} VALUES (1, 10), (2, 20);");
-    source.sql(&(["a", "b", "skipped"].map(create).concat() + "CREATE TABLE keyless (v INT)"));
+    source.sql(&(["a", "b", "skipped"].map(create).concat() + "CREATE TABLE unlogged (v INT) ENGINE = MyISAM"));
 
     let write_job = |settings: &str, tables: &str| {
         let [kept, dropped] = [("x", "ice.kept"), ("y", "ice.dropped WITH ('schema.change.behavior' = 'evolve')")]
             .map(|(catalog, target)| source.copy(catalog, target, tables));
-        site.write_sql("job", &format!("{settings} {LAKES} {kept} {dropped}"));
+        site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {settings} {LAKES} {kept} {dropped}"));
     };
 
     let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
@@ -240,9 +290,9 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     };
     write_job("", "ALL TABLES");
     site.start("run job.sql").fails_with(&["needs checkpoints"]);
-    start().fails_with(&["`keyless`: it has no primary key", "EXCLUDING TABLE"]);
+    start().fails_with(&["`unlogged`: only InnoDB", "EXCLUDING TABLE"]);
 
-    let tables = "ALL TABLES EXCLUDING TABLE 'skip.*|keyless'";
+    let tables = "ALL TABLES EXCLUDING TABLE 'skip.*|unlogged'";
     write_job("", tables);
 
     let mut job = start();
@@ -250,35 +300,25 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     await_rows(&mut job, "kept/b", &["1|10", "2|20"]);
     assert!(!site.path("ice/kept/skipped").exists());
 
-    source.sql("DROP TABLE b; ALTER TABLE a DROP v; INSERT INTO a VALUES (3); CREATE TABLE later (v INT)");
+    source.sql("DROP TABLE b; ALTER TABLE a DROP v; INSERT INTO a VALUES (3); CREATE TABLE later (v INT) ENGINE = MyISAM");
     await_rows(&mut job, "dropped/b", &[]);
     await_rows(&mut job, "dropped/a", &["1|", "2|", "3|"]);
     await_rows(&mut job, "kept/a", &["1|10", "2|20", "3|"]);
     await_rows(&mut job, "kept/b", &["1|10", "2|20"]);
-    until("the warning", || holds(job.notes().contains("`x.shop.later` is not copied: it has no primary key"), job.notes()));
+    until("the warning", || holds(job.notes().contains("`x.shop.later` is not copied: only InnoDB"), job.notes()));
 
     source.sql("CREATE TABLE b (id INT PRIMARY KEY, v INT); INSERT INTO b VALUES (5, 50); INSERT INTO a VALUES (4)");
-    job.fails_with(&["TR-3273", "was created again", "resync.b"]);
+    await_rows(&mut job, "dropped/b", &["5|50"]);
+    await_rows(&mut job, "kept/a", &["1|10", "2|20", "3|", "4|"]);
+    let notes = job.notes();
+    assert!(notes.contains("`x.shop.b` is paused: it was created again") && notes.contains("resync.b"), "{notes}");
+    job.stop();
     assert_eq!(in_lake(&site, "ice/kept/b", "id, v"), ["1|10", "2|20"]);
 
     write_job("SET 'resync.b' = 'once';", tables);
     let mut job = start();
     await_rows(&mut job, "kept/b", &["5|50"]);
     await_rows(&mut job, "dropped/a", &["1|", "2|", "3|", "4|"]);
-
-    source.sql("ALTER TABLE b MODIFY v VARCHAR(9); INSERT INTO b VALUES (6, 'six'); INSERT INTO a VALUES (5)");
-    job.fails_with(&["TR-3305", "`v`"]);
-    source.sql("DELETE FROM b WHERE id = 6; ALTER TABLE b MODIFY v INT; INSERT INTO b VALUES (7, 70)");
-    site.start("resync state b").succeeds();
-
-    let mut job = start();
-    await_rows(&mut job, "kept/b", &["5|50", "7|70"]);
-    await_rows(&mut job, "dropped/a", &["1|", "2|", "3|", "4|", "5|"]);
-
-    source.sql("TRUNCATE b; INSERT INTO b VALUES (8, 80)");
-    job.fails_with(&["tiderace resync"]);
-    site.start("resync state b").succeeds();
-    await_rows(&mut start(), "kept/b", &["8|80"]);
 }
 
 #[test]
@@ -349,10 +389,13 @@ fn the_log_tells_a_migrated_mysql_table_from_a_new_one() {
     job.stop();
 
     at(3, "TRUNCATE t; ALTER TABLE t ADD w INT");
-    start().fails_with(&["was truncated", "resync.t"]);
+    let mut job = start();
+    job.until("the truncated table", || rows().is_empty());
+    job.stop();
+
     at(4, "DROP TABLE t; CREATE TABLE t (id INT PRIMARY KEY, v INT, x INT); INSERT INTO t VALUES (2, 20, 0)");
     start().fails_with(&["was created again", "resync.t"]);
-    assert_eq!(rows(), ["1|12"]);
+    assert_eq!(rows(), [""; 0]);
     site.start("resync state t").succeeds();
     start().until("the new table", || rows() == ["2|20"]);
 }
@@ -373,16 +416,16 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
         let copy = source.copy("x", "ice.copy WITH ('schema.change.behavior' = 'evolve')", "ALL TABLES");
         site.write_sql("job", &format!("{LAKES} {copy}"));
 
-        let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
-        let mut job = start();
+        let mut job = site.start("run job.sql --checkpoint-dir state --cores 1 --set checkpoint.interval=300ms");
         let rows = || in_lake(&site, "ice/copy/b", "id");
         job.until("the copy", || rows() == ["1"]);
         source.sql(revoke);
-        job.fails_with(&["`x.shop.b` was not dropped", "grant SELECT"]);
+        until("the pause", || holds(job.notes().contains("`x.shop.b` is paused: it was not dropped"), job.notes()));
+        source.sql("INSERT INTO a VALUES (7)");
+        job.until("the other table", || in_lake(&site, "ice/copy/a", "id") == ["7"]);
         assert_eq!(rows(), ["1"]);
 
         source.sql(&format!("INSERT INTO b VALUES (2); {grant}"));
-        let mut job = start();
         job.until("the next row", || rows() == ["1", "2"]);
         source.sql("DROP TABLE b");
         job.until("the drop", || rows().is_empty());
@@ -439,7 +482,7 @@ fn inherited_tables_odd_names_and_infinite_values_are_copied() {
 }
 
 /// Whether any file in a folder has this text. Compression leaves a short value as it is.
-fn has_text(folder: &Path, text: &str) -> bool {
+pub(super) fn has_text(folder: &Path, text: &str) -> bool {
     folder.read_dir().unwrap().flatten().any(|entry| match entry.path() {
         folder if folder.is_dir() => has_text(&folder, text),
         file => std::fs::read(file).is_ok_and(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes())),
@@ -534,10 +577,7 @@ fn unusual_new_tables_and_migrations_stop_no_other_table() {
 
     let notes = job.notes();
     assert!(notes.contains(&format!("{long}` is not copied: its name")), "{notes}");
-    if source.sql("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'").is_empty() {
-        assert!(notes.contains("`x.shop.child` is not copied: a foreign key"), "{notes}");
-        assert_eq!(tables(), ["t", "u"]);
-    }
+    assert_eq!(tables(), ["child", "t", "u"]);
 }
 
 /// With more than eight sources, a delivery of the snapshot has several chunks, and the last one fewer.
@@ -651,7 +691,6 @@ fn pods_ask_for_a_new_order_when_tables_change() {
     in_place::annotate(&mut pods, "");
     pods.start_all();
 
-    // The last one fails the source.
     let changes: [(&str, &str, &str, &[&str]); 3] = [
         ("CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO b VALUES (1)", "b", "id", &["1"]),
         ("ALTER TABLE a ADD w INT DEFAULT 7", "a", "id, w", &["1|7", "2|7"]),
@@ -672,5 +711,21 @@ fn pods_ask_for_a_new_order_when_tables_change() {
         in_place::order_again(&mut pods);
         until(change, || holds(in_lake(&site, &format!("ice/copy/{table}"), values) == rows, pods.log(0)));
         assert!(!pods.status(0)["notices"].to_string().contains("TablesChanged"));
+    }
+
+    // The source asks for the first order, as no listing need show a TRUNCATE. The second pauses a table.
+    for change in ["TRUNCATE a", "ALTER TABLE b ENGINE = MyISAM"] {
+        for worker in pods.all() {
+            pods.await_status(worker, in_place::is_committed);
+        }
+        source.sql(change);
+        pods.await_status(0, |status| status["notices"].to_string().contains("TablesChanged"));
+        in_place::order_again(&mut pods);
+        until(change, || holds(in_lake(&site, "ice/copy/a", "id").is_empty(), pods.log(0)));
+    }
+
+    pods.await_status(0, |status| status["notices"].to_string().contains("`x.shop.b` is paused: it cannot be copied"));
+    for series in [r#"{state="following",table="x.shop.a"}"#, r#"{state="paused",table="x.shop.b"}"#] {
+        pods.await_metric(0, &format!("tiderace_table_state{series}"), |value| value == 1.0);
     }
 }

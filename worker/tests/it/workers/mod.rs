@@ -5,6 +5,8 @@ mod absent;
 mod alerts;
 pub(crate) mod copies;
 #[cfg(feature = "full")]
+mod database_tables;
+#[cfg(feature = "full")]
 mod databases;
 pub(crate) mod failover;
 mod hints;

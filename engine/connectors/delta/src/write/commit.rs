@@ -27,6 +27,12 @@ pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
     check_features(log, &state.metadata, data_change && !is_append)?;
 
     let mut actions = Vec::from_iter(commit.marker.as_ref().map(transaction).transpose()?);
+    if state.is_retyped {
+        commit.check_removes_all(state.files()?.len())?;
+        let config = &state.metadata.config;
+        actions.extend([Action::Protocol(config.protocol().clone()), Action::MetaData(config.metadata().clone())]);
+    }
+
     for file in commit.removed.iter().chain(commit.deleted.iter().map(|(file, _)| file)) {
         actions.push(removal(action_of(file)?, data_change));
     }

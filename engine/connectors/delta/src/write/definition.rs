@@ -56,6 +56,24 @@ pub(crate) fn alter(state: &State, changes: &[SchemaChange]) -> Result<Outcome> 
     publish_next(state, json!({"operation": "UPDATE SCHEMA"}), &checked_actions(log, metadata, protocol, false)?)
 }
 
+/// The metadata with other types for these columns, which only new files can have.
+pub(crate) fn retyped(state: &State, columns: &[(usize, arrow::datatypes::DataType)]) -> Result<TableMetadata> {
+    let log = &state.log;
+    let config = &state.metadata.config;
+    let set = state.metadata.properties().clone();
+    let mut fields: Vec<_> = config.logical_schema().fields().cloned().collect();
+    for (at, data_type) in columns {
+        fields[*at].data_type = schema::delta_type(data_type).map_err(|reason| invalid(log, reason))?;
+        fields[*at].metadata.remove(TYPE_CHANGES);
+    }
+
+    let schema = StructType::try_new(fields).map_err(|error| invalid(log, error))?;
+    let protocol = log.checked(features::required_protocol(Some(config.protocol()), &schema, &set))?;
+    let metadata = replace(config.metadata(), json!(schema).to_string(), set);
+    let config = TableConfiguration::try_new(metadata, protocol, log.url.clone(), state.version);
+    Ok(TableMetadata::new(log, config.map_err(|error| invalid(log, error))?))
+}
+
 /// The same table with another schema and other properties.
 pub(super) fn replace(old: &Metadata, schema: String, set: Properties) -> Metadata {
     Metadata::from_parts(

@@ -35,7 +35,7 @@ pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
         Some(id) if shared.is_time_travel && id != metadata.table.current_schema_id() => Arc::new(metadata.with_schema(id)?),
         _ => metadata.clone(),
     };
-    Ok(Some(State { shared: shared.clone(), record: record.cloned(), metadata }))
+    Ok(Some(State { shared: shared.clone(), record: record.cloned(), metadata, retyped: None }))
 }
 
 fn find(history: &History, id: i64) -> Result<&Arc<SnapshotRecord>> {

@@ -20,10 +20,11 @@ use crate::state::State;
 pub(crate) fn publish(base: &State, commit: &Commit) -> Result<Outcome> {
     check_writable(base)?;
     let draft = Draft::new(base);
-    let mut updates = vec![
+    let mut updates = base.retyped.as_ref().map(|retyped| retyped.updates.clone()).unwrap_or_default();
+    updates.extend([
         TableUpdate::AddSnapshot { snapshot: write_snapshot(&draft, commit)? },
         TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.to_owned(), reference: base.metadata.history.main_at(draft.id) },
-    ];
+    ]);
     if let Some(marker) = &commit.marker {
         let mut changed = HashMap::from_iter(base.shared.declared.clone());
         changed.retain(|key, value| base.metadata.property(key) != Some(value.as_str()));
@@ -31,7 +32,7 @@ pub(crate) fn publish(base: &State, commit: &Commit) -> Result<Outcome> {
         updates.push(TableUpdate::SetProperties { updates: changed });
     }
 
-    match base.shared.catalog.commit(&base.metadata, base.unchanged(), updates)? {
+    match base.shared.catalog.commit(base.stored(), base.unchanged(), updates)? {
         Outcome::Committed => Ok(Outcome::Committed),
         Outcome::Unconfirmed => settle(draft),
     }

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use iceberg::TableUpdate;
-use iceberg::spec::{FormatVersion, PrimitiveType, Schema, TableMetadataBuilder, Transform};
+use iceberg::spec::{FormatVersion, NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Transform};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::TableSpec;
 use tiderace_lake::table::{Definition, Outcome, SchemaChange};
@@ -15,7 +16,10 @@ use crate::metadata::partition;
 use crate::metadata::properties::NAME_MAPPING;
 use crate::metadata::schema::{extend_mapping, iceberg_field, iceberg_fields, iceberg_type, rejected};
 use crate::partitioning;
-use crate::state::{Shared, State};
+use crate::state::{Retyped, Shared, State};
+
+/// The IDs of retyped columns follow a multiple of this. So they stay the same if columns are added before their commit.
+const RETYPED_IDS_STEP: i32 = 10_000;
 
 pub(crate) fn create(shared: &Shared, definition: &Definition) -> Result<()> {
     let fields = iceberg_fields(definition.schema.fields(), &mut 0).map_err(Diagnostic::internal)?;
@@ -66,16 +70,45 @@ pub(crate) fn alter(base: &State, changes: &[SchemaChange]) -> Result<Outcome> {
 
     let added = &fields[base.metadata.layout.schema.fields().len()..];
     let mapping = base.metadata.property(NAME_MAPPING).map(|mapping| extend_mapping(mapping, added)).transpose()?;
+    let mut updates = set_schema(table, fields, table.current_schema().identifier_field_ids().collect())?;
+    updates.extend(mapping.map(|mapping| TableUpdate::SetProperties { updates: [(NAME_MAPPING.to_owned(), mapping)].into() }));
+    base.shared.catalog.commit(&base.metadata, base.unchanged(), updates)
+}
+
+/// Iceberg lets a field only be widened, so each of the columns becomes a new field of the same name.
+pub(crate) fn retyped(base: &State, columns: &[(usize, DataType)]) -> Result<State> {
+    let table = &base.metadata.table;
+    let mut fields = table.current_schema().as_struct().fields().to_vec();
+    let mut key = Vec::from_iter(table.current_schema().identifier_field_ids());
+    let mut last_id = (table.last_column_id() / RETYPED_IDS_STEP + 1) * RETYPED_IDS_STEP;
+    for (at, data_type) in columns {
+        let field = base.metadata.layout.schema.field(*at).clone().with_data_type(data_type.clone());
+        let new = iceberg_field(field.name(), &field, &mut last_id).map_err(Diagnostic::internal)?;
+        for id in key.iter_mut().filter(|id| **id == fields[*at].id) {
+            *id = new.id;
+        }
+        fields[*at] = new;
+    }
+
+    let updates = set_schema(table, fields, key)?;
+    Ok(State {
+        shared: base.shared.clone(),
+        metadata: Arc::new(base.metadata.updated(updates.clone())?),
+        record: base.record.clone(),
+        retyped: Some(Retyped { stored: base.metadata.clone(), updates }),
+    })
+}
+
+/// `key` has the IDs of the identifier fields.
+fn set_schema(table: &TableMetadata, fields: Vec<NestedFieldRef>, key: Vec<i32>) -> Result<Vec<TableUpdate>> {
     let schema = Schema::builder()
         .with_schema_id(table.schemas_iter().map(|schema| schema.schema_id() + 1).max().unwrap_or(0))
         .with_fields(fields)
-        .with_identifier_field_ids(table.current_schema().identifier_field_ids());
-    let mut updates = vec![
+        .with_identifier_field_ids(key);
+    Ok(vec![
         TableUpdate::AddSchema { schema: schema.build().map_err(rejected)? },
         TableUpdate::SetCurrentSchema { schema_id: TableMetadataBuilder::LAST_ADDED },
-    ];
-    updates.extend(mapping.map(|mapping| TableUpdate::SetProperties { updates: [(NAME_MAPPING.to_owned(), mapping)].into() }));
-    base.shared.catalog.commit(&base.metadata, base.unchanged(), updates)
+    ])
 }
 
 pub(crate) fn check_writable(state: &State) -> Result<()> {

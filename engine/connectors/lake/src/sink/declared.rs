@@ -6,10 +6,11 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, FieldRef, Schema};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::data_type_name;
-use tiderace_connect::connect::TableSpec;
+use tiderace_connect::connect::{JobRun, TableSpec};
 
 use super::convert::{find, fits, origins};
 use super::options::{SCHEMA_EVOLUTION, SinkOptions};
+use super::retype::Retyping;
 use crate::table::{At, Definition, HAS_DEFAULT, Layout, SchemaChange, Snapshot, SnapshotRef, TableRef};
 use crate::write::is_unreadable;
 
@@ -26,6 +27,8 @@ pub(super) struct Declared {
     pub table: TableRef,
     pub definition: Definition,
     pub options: SinkOptions,
+    /// It is a table of a copied database.
+    pub is_copy: bool,
 }
 
 /// A difference in words, and the change that would remove it.
@@ -59,11 +62,16 @@ impl Declared {
             partition_columns: spec.partitioned_by.clone(),
             properties: [(MANAGED.to_owned(), "true".to_owned())].into(),
         };
-        Ok(Self { name: spec.name.to_owned(), table, definition, options })
+        Ok(Self { name: spec.name.to_owned(), table, definition, options, is_copy: spec.options.copy().is_some() })
     }
 
     pub fn has_key(&self) -> bool {
         !self.definition.key.is_empty()
+    }
+
+    pub fn retyping(&self, run: &JobRun) -> Retyping {
+        let is_allowed = self.is_copy && self.options.evolves_schema && run.is_resync();
+        Retyping(is_allowed.then(|| self.definition.schema.clone()))
     }
 
     /// The key's columns in a table.
@@ -89,11 +97,12 @@ impl Declared {
     }
 
     /// Like [`Self::check`], but changes the table's schema if the options allow that. Returns the snapshot that fits.
-    pub fn evolve(&self, mut snapshot: SnapshotRef) -> Result<SnapshotRef> {
+    pub fn evolve(&self, mut snapshot: SnapshotRef, retyping: &Retyping) -> Result<SnapshotRef> {
         for _ in 0..ALTER_ATTEMPTS_MAX {
-            let changes = self.needed_changes(&*snapshot, self.options.evolves_schema)?;
+            let retyped = retyping.apply(snapshot.clone())?;
+            let changes = self.needed_changes(&*retyped, self.options.evolves_schema)?;
             if changes.is_empty() {
-                return Ok(snapshot);
+                return Ok(retyped);
             }
             let outcome = snapshot.alter(&changes)?;
             tracing::info!(sink = self.name, changes = changes.len(), ?outcome, "changing the schema of {}", self.table.name());

@@ -11,6 +11,7 @@ mod names;
 mod options;
 mod publisher;
 mod record;
+mod retype;
 mod session;
 mod stamps;
 mod start;
@@ -70,7 +71,7 @@ impl LakeSink {
     }
 
     fn may_hold_back(&self) -> bool {
-        self.declared.has_key() && !self.declared.options.allows_partial_commits
+        (self.declared.has_key() || self.declared.is_copy) && !self.declared.options.allows_partial_commits
     }
 }
 
@@ -137,7 +138,7 @@ impl TwoPhaseCommit for LakeSink {
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        self.held.release();
+        self.held.release_with(pieces);
         self.session()?.commit(version, pieces)
     }
 

@@ -13,6 +13,7 @@ use super::declared::{Declared, MANAGED};
 use super::names::{Origin, Owner, marker_key};
 use super::publisher::Publisher;
 use super::record::TableRecord;
+use super::retype::Retyping;
 use super::start::open_table;
 use crate::commit::{CommitOptions, Committer};
 use crate::table::{Snapshot, SnapshotRef};
@@ -34,6 +35,7 @@ pub(super) struct Session {
     /// The run's number; 0 without checkpoints.
     pub run: AtomicU64,
     marker_key: String,
+    retyping: Retyping,
     /// With one share of the buffer.
     write: WriteOptions,
     snapshot: OnceLock<Result<SnapshotRef>>,
@@ -54,6 +56,7 @@ impl Session {
             resumed: checkpoints.map_or(0, |checkpoints| checkpoints.version),
             run: AtomicU64::new(0),
             marker_key: marker_key(&job, &declared.name),
+            retyping: declared.retyping(run),
             write: WriteOptions {
                 file_bytes: declared.options.target_file_bytes,
                 buffer_bytes: run.buffer_bytes / BUFFER_SHARES,
@@ -96,13 +99,16 @@ impl Session {
             run: run.without_sinks(),
         };
 
-        let committer = Committer::new(self.declared.table.clone(), snapshot, options)?;
+        let committer = Committer::new(self.retyping.table(&self.declared.table), snapshot, options)?;
         Ok(Publisher::new(self.declared.clone(), committer, self.marker_key.clone(), record, run))
     }
 
     /// The snapshot whose layout the run writes. Other workers load it with their first rows, when worker 0 has made it fit.
     pub fn snapshot(&self) -> Result<SnapshotRef> {
-        let load = || self.declared.load().and_then(|snapshot| self.declared.check(&*snapshot).map(|()| snapshot));
+        let load = || {
+            let snapshot = self.retyping.apply(self.declared.load()?)?;
+            self.declared.check(&*snapshot).map(|()| snapshot)
+        };
         self.snapshot.get_or_init(load).clone()
     }
 

@@ -36,7 +36,7 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     }
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
 
-    let snapshot = declared.evolve(snapshot)?;
+    let snapshot = declared.evolve(snapshot, &declared.retyping(run))?;
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
         if earlier.is_none() && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
             let table = declared.table.name();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use roaring::RoaringTreemap;
+use tiderace_base::error::{Code, Diagnostic, Result};
 
 use super::{FileRef, NewFile, Version};
 
@@ -51,6 +52,18 @@ pub struct Commit {
     pub removed: Vec<FileRef>,
     /// Files that stay, each with all its deleted positions, old and new.
     pub deleted: Vec<(FileRef, RoaringTreemap)>,
+}
+
+impl Commit {
+    /// Fails unless it removes all `files` of a [retyped](super::Snapshot::retyped) snapshot.
+    #[doc(hidden)]
+    pub fn check_removes_all(&self, files: usize) -> Result<()> {
+        if self.removed.len() == files {
+            return Ok(());
+        }
+        let error = Diagnostic::new(Code::TableMismatch, "a column has got another type since the table's rows were replaced");
+        Err(error.hint("replace them again with `tiderace resync`"))
+    }
 }
 
 /// The result of a conditional change.

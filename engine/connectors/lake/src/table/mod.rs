@@ -104,6 +104,12 @@ pub trait Snapshot: Debug + Send + Sync {
     fn can_widen(&self, from: &DataType, to: &DataType) -> bool;
     /// Changes the schema, if this snapshot is still the newest.
     fn alter(&self, changes: &[SchemaChange]) -> Result<Outcome>;
+    /// This snapshot with any other stored types for some columns, by their index. Nothing is written: the new types come with
+    /// its [`Self::commit`], which must remove all files. All processes get the same layout. `None` if the format can't do that.
+    #[doc(hidden)]
+    fn retyped(&self, _columns: &[(usize, DataType)]) -> Result<Option<SnapshotRef>> {
+        Ok(None)
+    }
     /// Commits atomically, if this snapshot and its schema are still the newest. Never deletes a data file.
     fn commit(&self, commit: &Commit) -> Result<Outcome>;
     /// Keeps the metadata small; cheap when nothing is due. With `expires`, it also removes history, and the files that only it

@@ -293,11 +293,11 @@ mod tests {
             let meta = [next(), next() % 8, 247, 254];
             let meta = [meta[usize::from(next() % 4)], meta[usize::from(next() % 2)]];
             let map = [1, b'd', 0, 1, b't', 0, 1, kind, 2, meta[0], meta[1], 1, 1, 1, 0, 2, 1, 8, 4, 2, 1, b'c'];
-            if let Ok(layout) = Layout::new(&TableMap::parse(&map).expect("a whole map"), &["c"], &charsets) {
+            if let Ok(layout) = Layout::new(&TableMap::parse(&map).expect("a whole map"), &["c"], &[].into(), &charsets) {
                 rows += usize::from(layout.read(&mut Cursor(&bytes), &mut Row::default()).is_some());
             }
 
-            TableMap::parse(&bytes).map(|map| Layout::new(&map, &[], &charsets));
+            TableMap::parse(&bytes).map(|map| Layout::new(&map, &[], &[].into(), &charsets));
             bytes.splice(..0, [0, 0, 0, 0, next() % 44].into_iter().chain([0; HEADER_BYTES - 5]));
             if let Some(Event::Compressed(payload)) = parse(&bytes) {
                 drop(unpack(payload, &mut |_| Ok(())));

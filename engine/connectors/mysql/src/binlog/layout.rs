@@ -1,6 +1,6 @@
 //! The columns of a table at a position of the log, and how its rows are read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::{json, text};
@@ -92,14 +92,23 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// For rows with the columns `wanted`. An error is the end of a sentence that begins with the table.
-    pub fn new(map: &TableMap<'_>, wanted: &[&str], charsets: &HashMap<usize, String>) -> Result<Self, String> {
+    /// For rows with the columns `wanted`. Those that were `added`, in lower case, are NULL if the map lacks them. An error is the
+    /// end of a sentence that begins with the table.
+    pub fn new(
+        map: &TableMap<'_>,
+        wanted: &[&str],
+        added: &BTreeSet<String>,
+        charsets: &HashMap<usize, String>,
+    ) -> Result<Self, String> {
         let names = column_names(map)?;
         let stored =
             describe(map, charsets).filter(|stored| stored.len() == names.len()).ok_or("has a column of an unknown type")?;
         let (mut columns, forms): (Vec<_>, Vec<_>) = stored.into_iter().map(|(stored, form)| ((stored, None), form)).unzip();
         let place = |(cell, name): (usize, &&str)| {
             let at = names.iter().position(|other| *other == name.to_lowercase()).filter(|at| columns[*at].1.is_none());
+            if at.is_none() && added.contains(&name.to_lowercase()) {
+                return Ok(Form::Number);
+            }
             let at = at.ok_or_else(|| format!("has rows without the column '{name}' in the log"))?;
             columns[at].1 = Some(cell);
             forms[at].ok_or_else(|| format!("has an unsupported character set in its column '{name}'"))

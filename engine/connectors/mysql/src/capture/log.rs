@@ -5,16 +5,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::TableChange;
+use tiderace_connect::connect::copy::Tracker;
 
 use super::Capture;
-use super::table::Change;
+use super::table::{Change, Table};
 use crate::binlog::{Event, Events, Layout, LogPosition, RowsEvent, TableMap, request, unpack};
+use crate::cascades::{Cause, Watch};
 use crate::catalog::{Variables, charsets};
 use crate::client::{Attempt, Connection, Fault, START_OVER};
 use crate::gtid::{Gtid, GtidSet};
-use crate::offset::{Commit, Progress};
+use crate::offset::{Commit, Progress, TableOffset};
 use crate::rows::Row;
-use crate::statements::Statement;
+use crate::statements::{Captured, Statement};
 
 /// Whole transactions are gathered up to this size while more have arrived.
 const GATHERED_BYTES_MAX: usize = 512 << 10;
@@ -23,6 +26,7 @@ const ROWS_DELAY_MAX: Duration = Duration::from_millis(20);
 const POSITION_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The server gives a table a new id whenever it opens it.
 const TABLE_IDS_MAX: usize = 10_000;
+const CASCADED: &str = "may have been changed by a foreign key, which the server doesn't log";
 
 /// A pass over the log during the snapshot, up to where a read view was opened.
 pub struct CatchUp<'a> {
@@ -60,6 +64,8 @@ struct Transaction {
 struct Mapped {
     body: Vec<u8>,
     layouts: Vec<(usize, Result<Layout, String>)>,
+    /// For each table that its rows may change through foreign keys.
+    watches: Vec<(usize, Watch)>,
 }
 
 struct Log<'a, 'b> {
@@ -171,8 +177,50 @@ impl Log<'_, '_> {
         Diagnostic::new(Code::ChangesGone, format!("{} {why}", self.capture.settings.server)).hint(START_OVER).into()
     }
 
-    fn refuse_touched(&self, why: &str) -> Attempt<()> {
-        self.touched.first().map_or(Ok(()), |at| Err(self.capture.tables[*at].changed(why)))
+    fn refuse_touched(&mut self, why: &str) -> Attempt<()> {
+        self.touched.clone().into_iter().try_for_each(|at| self.refuse(at, TableChange::Rewritten, why))
+    }
+
+    /// Pauses a table, or fails. `why` continues its name.
+    fn refuse(&mut self, at: usize, change: TableChange, why: &str) -> Attempt<()> {
+        // The job waits for this position, though it may have no rows.
+        self.capture.bytes += 1;
+        self.capture.tables[at].pause_or_fail(change, why, self.counts[at] == 0)
+    }
+
+    fn mark_stale(&mut self, at: usize, why: &str) {
+        self.capture.bytes += 1;
+        self.capture.tables[at].mark_stale(why);
+    }
+
+    /// Stops before a statement that alters a copied table, so that the next start reads the rows after it with their new columns.
+    fn stop_before(&mut self, statement: &Statement) -> Attempt<()> {
+        let gtid = self.transaction()?.gtid.clone();
+        if self.capture.planned.as_ref().is_none_or(|planned| planned.contains(&gtid)) {
+            return Ok(());
+        }
+
+        let is_altered = |table: &Table| {
+            let follows_changes = table.settings.copied.as_ref().is_some_and(|table| table.options.follows_changes);
+            follows_changes && statement.alters_definition(&table.captured(self.variables))
+        };
+        let Some(at) = self.capture.tables.iter().position(is_altered) else { return Ok(()) };
+
+        self.transaction = None;
+        self.deliver()?;
+        self.capture.monitor.waiting.set(self.capture.tables[at].tracker.as_ref().map(Tracker::await_restart));
+        loop {
+            self.capture.monitor.pause(Duration::from_secs(1))?;
+        }
+    }
+
+    /// Whether a statement may have changed a table whose changes foreign keys pass on to this one, or those keys.
+    fn changes_parent(&self, statement: &Statement, table: &Table) -> bool {
+        let offset = &TableOffset::default();
+        let ignores_case = self.variables.ignores_case();
+        table.offset.causes.iter().any(|Cause { database, table, .. }| {
+            statement.check(&Captured { database, table, ignores_case, allows_cascades: false, offset }).is_err()
+        })
     }
 
     /// Whether the snapshot has nothing of a table yet, and will see the current transaction.
@@ -203,11 +251,20 @@ impl Log<'_, '_> {
         }
 
         let statement = Statement::new(sql, &String::from_utf8_lossy(database), is_strict);
-        for at in Vec::from_iter((0..self.counts.len()).filter(|at| !self.is_left_to_snapshot(*at))) {
+        self.stop_before(&statement)?;
+        for at in 0..self.counts.len() {
+            if self.changes_parent(&statement, &self.capture.tables[at]) {
+                self.mark_stale(at, CASCADED);
+            }
+            if self.is_left_to_snapshot(at) {
+                continue;
+            }
+
             let table = &mut self.capture.tables[at];
-            let altered = statement.check(&table.captured(self.variables)).map_err(|(_, why)| table.changed(&why))?;
-            if !altered.is_empty() {
-                table.offset_mut().alter(altered);
+            match statement.check(&table.captured(self.variables)) {
+                Ok(altered) if altered.is_empty() => {}
+                Ok(altered) => table.offset_mut().alter(altered),
+                Err((change, why)) => self.refuse(at, change, &why)?,
             }
         }
 
@@ -220,27 +277,48 @@ impl Log<'_, '_> {
         let tables =
             self.capture.tables.iter().enumerate().filter(|(_, table)| table.captured(self.variables).is_named(&database, &name));
         let layouts = tables.map(|(at, table)| {
-            let layout = Layout::new(&map, &Vec::from_iter(table.description.names()), &self.charsets);
+            let layout = Layout::new(&map, &Vec::from_iter(table.description.names()), &table.offset.added, &self.charsets);
             (at, layout.and_then(|layout| layout.with_numbers(&map, &table.description.numbered)))
         });
-        self.maps.insert(id, Rc::new(Mapped { body: body.to_vec(), layouts: layouts.collect() }));
+        let watches = self.capture.tables.iter().enumerate().filter_map(|(at, table)| {
+            let is_of_map = |cause: &&Cause| {
+                let parent = Captured { database: &cause.database, table: &cause.table, ..table.captured(self.variables) };
+                parent.is_named(&database, &name)
+            };
+            Some((at, Watch::new(&map, &Vec::from_iter(table.offset.causes.iter().filter(is_of_map)), &self.charsets)?))
+        });
+
+        let mapped = Mapped { body: body.to_vec(), layouts: layouts.collect(), watches: watches.collect() };
+        self.maps.insert(id, Rc::new(mapped));
         Ok(())
     }
 
     fn apply_rows(&mut self, event: &RowsEvent<'_>) -> Attempt<()> {
         self.transaction()?;
         let mapped = self.maps.get(&event.table_id).ok_or(Fault::Malformed("table id"))?.clone();
+        for (at, watch) in &mapped.watches {
+            if !self.is_left_to_snapshot(*at) && watch.finds_cause(event) {
+                self.mark_stale(*at, CASCADED);
+            }
+        }
+
         for (at, layout) in &mapped.layouts {
-            if self.is_left_to_snapshot(*at) {
-                self.transaction()?.has_skipped_rows = true;
-            } else {
-                let table = &self.capture.tables[*at];
-                if !event.is_full {
-                    return Err(
-                        table.changed("was changed by a session whose binlog_row_image or binlog_row_value_options omit values")
-                    );
+            let is_left_to_snapshot = self.is_left_to_snapshot(*at);
+            let table = &mut self.capture.tables[*at];
+            let is_keyless = table.settings.is_keyless_copy();
+            match layout {
+                _ if table.is_paused() => {}
+                _ if is_left_to_snapshot || is_keyless && !table.offset.is_complete() => {
+                    table.has_recent_rows |= !is_left_to_snapshot;
+                    self.transaction()?.has_skipped_rows = true;
                 }
-                self.read_rows(*at, layout.as_ref().map_err(|why| table.changed(why))?, event)?;
+                _ if is_keyless && event.weights != [1] => self.mark_stale(*at, "has no key, and rows were updated or deleted"),
+                _ if !event.is_full => {
+                    let why = "was changed by a session whose binlog_row_image or binlog_row_value_options omit values";
+                    self.refuse(*at, TableChange::Rewritten, why)?;
+                }
+                Ok(layout) => self.read_rows(*at, layout, event)?,
+                Err(why) => self.refuse(*at, TableChange::Rewritten, why)?,
             }
         }
 

@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connection::{Monitor, TICK, backoff};
 
+use crate::cascades::ForeignKeys;
 use crate::catalog::{Variables, executed_and_purged};
 use crate::client::{Attempt, Connection, Fault, START_OVER};
 use crate::gtid::GtidSet;
+use crate::lag::Lag;
 use crate::offset::LogOffset;
 use crate::options::{Settings, Start};
 pub use table::Table;
@@ -31,8 +33,9 @@ const DELIVERY_BYTES_MIN: usize = 1 << 20;
 
 pub struct Capture {
     /// Those of the first table.
-    settings: Arc<Settings>,
+    pub settings: Arc<Settings>,
     monitor: Arc<Monitor>,
+    lag: Arc<Lag>,
     tables: Vec<Table>,
     /// `None` before the first connection, and for a snapshot alone.
     log: Option<LogOffset>,
@@ -42,13 +45,20 @@ pub struct Capture {
     bytes: usize,
     bytes_max: usize,
     has_connected: bool,
+    /// What the server had at the run's first connection, which the job's plan accounts for.
+    planned: Option<GtidSet>,
     /// Failed attempts since the server last sent data.
     failures: u32,
 }
 
 impl Capture {
     /// Takes at least one table, each with its stored offset in the log.
-    pub fn new(mut tables: Vec<(Table, Option<LogOffset>)>, bytes_max: usize, monitor: Arc<Monitor>) -> Result<Self> {
+    pub fn new(
+        mut tables: Vec<(Table, Option<LogOffset>)>,
+        bytes_max: usize,
+        monitor: Arc<Monitor>,
+        lag: Arc<Lag>,
+    ) -> Result<Self> {
         let settings = tables[0].0.settings.clone();
         let mut log = tables.iter().find_map(|(_, log)| log.clone());
         if let Some((table, _)) = tables.iter().find(|(_, own)| own.is_some() && *own != log) {
@@ -65,6 +75,8 @@ impl Capture {
         Ok(Self {
             settings,
             monitor,
+            lag,
+            planned: None,
             tables: tables.drain(..).map(|(table, _)| table).collect(),
             has_connected: log.is_some(),
             delivered: log.clone(),
@@ -146,14 +158,20 @@ impl Capture {
             return snapshot::read(self, &mut connection, &variables);
         }
 
-        self.await_position(&mut connection, &variables)?;
+        let executed = self.await_position(&mut connection, &variables)?;
+        self.planned.get_or_insert(executed);
         restore::check(self, &variables)?;
+        if variables.hides_cascades() {
+            self.read_causes(&mut connection)?;
+        }
         if self.settings.start.has_snapshot() {
             snapshot::read(self, &mut connection, &variables)?;
         }
 
         for table in &mut self.tables {
-            table.complete();
+            if table.needs_snapshot() {
+                table.complete();
+            }
             table.describe(&mut connection, &variables)?;
         }
 
@@ -163,6 +181,15 @@ impl Capture {
         }
 
         log::follow(self, connection, &variables, None)
+    }
+
+    fn read_causes(&mut self, connection: &mut Connection) -> Attempt<()> {
+        let mut keys = ForeignKeys::default();
+        for table in self.tables.iter_mut().filter(|table| table.settings.watches_cascades()) {
+            let causes = keys.causes(connection, &table.settings.database, &table.settings.table)?;
+            table.offset_mut().causes.extend(causes);
+        }
+        Ok(())
     }
 
     /// Waits until every new snapshot sees all that the job has read, and returns what such a snapshot sees at least.
@@ -217,6 +244,9 @@ impl Capture {
             table.deliver(entry.clone())?;
         }
 
+        if let Some(log) = &self.log {
+            self.lag.note_delivered(&log.gtids);
+        }
         self.delivered = self.log.clone();
         self.delivered_at = Instant::now();
         self.bytes = 0;

@@ -13,6 +13,12 @@ use crate::rows::Row;
 
 /// How long one read view is used. The server keeps old row versions for that long, and its log has to cover it.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
+/// The other tables of a copy get their changes between two views. So there a view lasts only so many times as long as it took to
+/// open, or else the least time.
+const VIEW_AGE_FACTOR: u32 = 8;
+const VIEW_AGE_MIN: Duration = Duration::from_secs(1);
+/// How often a table without a key waits for a view that is opened while nobody writes it.
+const SKIPPED_VIEWS_MAX: u32 = 10;
 /// Chunks begin at this size and double, as the rows' size is unknown.
 const FIRST_CHUNK_ROWS: usize = 128;
 const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -22,34 +28,84 @@ const READERS_PER_CHUNK: usize = 8;
 const UNLOCK: &str = "ROLLBACK TO SAVEPOINT unlocked";
 
 pub fn read(capture: &mut Capture, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
-    let is_bounded = capture.settings.start == Start::Snapshot;
-    while capture.tables.iter().any(|table| !table.offset.is_complete()) {
+    while capture.tables.iter().any(Table::needs_snapshot) {
+        let began = Instant::now();
         if open_view(capture, connection, variables)? {
-            let since = Instant::now();
-            let bytes_max = capture.bytes_max.min(CHUNK_BYTES_MAX);
-            let mut chunks = 0;
-            for at in 0..capture.tables.len() {
-                let mut rows = FIRST_CHUNK_ROWS;
-                while !capture.tables[at].offset.is_complete() && (is_bounded || since.elapsed() < VIEW_AGE_MAX) {
-                    let bytes;
-                    (rows, bytes) = read_chunk(&mut capture.tables[at], connection, rows, bytes_max)?;
-                    capture.bytes += bytes;
-                    chunks += 1;
-                    if chunks * READERS_PER_CHUNK >= capture.tables.len() || capture.bytes >= bytes_max / 2 {
-                        capture.deliver()?;
-                        chunks = 0;
-                    }
-                }
-            }
-
-            if chunks > 0 {
-                capture.deliver()?;
-            }
+            let is_copy = capture.tables.len() > 1 && capture.tables.iter().any(|table| table.tracker.is_some());
+            let age_max = match capture.settings.start {
+                Start::Snapshot => Duration::MAX,
+                _ if is_copy => (began.elapsed() * VIEW_AGE_FACTOR).clamp(VIEW_AGE_MIN, VIEW_AGE_MAX),
+                _ => VIEW_AGE_MAX,
+            };
+            read_in_view(capture, connection, age_max)?;
         }
 
         connection.execute("COMMIT")?;
     }
 
+    Ok(())
+}
+
+fn read_in_view(capture: &mut Capture, connection: &mut Connection, age_max: Duration) -> Attempt<()> {
+    let since = Instant::now();
+    let bytes_max = capture.bytes_max.min(CHUNK_BYTES_MAX);
+
+    // A small table of a copy doesn't wait for the end of a large one.
+    let mut order = Vec::from_iter(0..capture.tables.len());
+    order.sort_by_key(|at| capture.tables[*at].tracker.is_some() && capture.tables[*at].offset.progress != Progress::NotStarted);
+
+    let mut chunks = 0;
+    for at in order {
+        let mut rows = FIRST_CHUNK_ROWS;
+        while capture.tables[at].needs_snapshot() && since.elapsed() < age_max {
+            let table = &mut capture.tables[at];
+            if !table.settings.is_keyless_copy() {
+                let bytes;
+                (rows, bytes) = read_chunk(table, connection, rows, bytes_max)?;
+                capture.bytes += bytes;
+            } else if table.has_recent_rows && table.skipped_views < SKIPPED_VIEWS_MAX {
+                table.skipped_views += 1;
+                break;
+            } else {
+                read_without_key(capture, at, connection, bytes_max)?;
+            }
+
+            chunks += 1;
+            if chunks * READERS_PER_CHUNK >= capture.tables.len() || capture.bytes >= bytes_max / 2 {
+                capture.deliver()?;
+                chunks = 0;
+            }
+        }
+    }
+
+    if chunks > 0 { capture.deliver() } else { Ok(()) }
+}
+
+/// Reads a whole table in one query, as nothing tells where a chunk would end.
+fn read_without_key(capture: &mut Capture, at: usize, connection: &mut Connection, bytes_max: usize) -> Attempt<()> {
+    let table = &mut capture.tables[at];
+    if table.has_recent_rows {
+        table.mark_stale("has no key, and was written when its load began");
+    }
+    table.offset_mut().progress = Progress::Through(Key::new());
+
+    // The query must outlast any back-pressure.
+    connection.execute("SET SESSION net_write_timeout = 31536000")?;
+    connection.begin_query(&format!("SELECT {} FROM {}", table.description.cells(), quoted_name(&table.settings)))?;
+
+    let forms = table.description.forms.clone();
+    let mut row = Row::default();
+    while let Some(cells) = connection.next_row()? {
+        read_row(cells, forms.len(), &mut row)?;
+        capture.tables[at].batches.push(&row, &forms, 1, 0)?;
+        capture.bytes += row.size();
+        if capture.bytes >= bytes_max / 2 {
+            capture.deliver()?;
+        }
+    }
+
+    connection.execute(UNLOCK)?;
+    capture.tables[at].complete();
     Ok(())
 }
 
@@ -64,7 +120,10 @@ fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Var
 
     for table in &mut capture.tables {
         table.recent.clear();
-        table.describe(connection, variables)?;
+        table.has_recent_rows = false;
+        if table.needs_snapshot() || !table.is_described {
+            table.describe(connection, variables)?;
+        }
     }
     connection.execute(UNLOCK)?;
 

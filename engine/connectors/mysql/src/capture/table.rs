@@ -6,6 +6,8 @@ use std::sync::mpsc::SyncSender;
 
 use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::TableChange;
+use tiderace_connect::connect::copy::Tracker;
 use tiderace_connect::connection::capture::Delivery;
 
 use crate::catalog::{Description, Variables};
@@ -38,12 +40,24 @@ pub struct Table {
     pub(super) undecided: Vec<Change>,
     /// The last recent change of each key that the snapshot has not reached. It replaces what the snapshot finds.
     pub(super) recent: HashMap<Key, Change>,
+    /// Without a key: whether the read view may or may not see rows that the log has, and in how many views that was so.
+    pub(super) has_recent_rows: bool,
+    pub(super) skipped_views: u32,
+    /// Whether this connection has read the description.
+    pub(super) is_described: bool,
+    /// Set for a table of a copied database.
+    pub(super) tracker: Option<Tracker>,
     delivered: Arc<TableOffset>,
     reader: SyncSender<Delivery>,
 }
 
 impl Table {
-    pub fn new(settings: &Arc<Settings>, offset: TableOffset, reader: SyncSender<Delivery>) -> Result<Self> {
+    pub fn new(
+        settings: &Arc<Settings>,
+        offset: TableOffset,
+        tracker: Option<Tracker>,
+        reader: SyncSender<Delivery>,
+    ) -> Result<Self> {
         let offset = Arc::new(offset);
         let batches = Batches::new(settings)?;
         let settings = settings.clone();
@@ -56,6 +70,10 @@ impl Table {
             batches,
             undecided: Vec::new(),
             recent: HashMap::default(),
+            has_recent_rows: false,
+            skipped_views: 0,
+            is_described: false,
+            tracker,
             reader,
         })
     }
@@ -65,7 +83,44 @@ impl Table {
     }
 
     pub(super) fn has_moved(&self) -> bool {
-        self.offset != self.delivered
+        self.offset != self.delivered || self.tracker.as_ref().is_some_and(Tracker::has_changed)
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.tracker.as_ref().is_some_and(Tracker::is_paused)
+    }
+
+    pub(super) fn needs_snapshot(&self) -> bool {
+        !self.offset.is_complete() && !self.is_paused()
+    }
+
+    /// Asks for another load of a copied table; `why` continues its name.
+    pub(super) fn mark_stale(&mut self, why: &str) {
+        if let Some(tracker) = &mut self.tracker {
+            tracker.mark_stale(why);
+        }
+    }
+
+    /// Pauses a copied table for a change that the job can't follow, and fails for any other. `why` continues the table's name.
+    /// `is_whole`: the table has no rows of the current transaction.
+    pub(super) fn pause_or_fail(&mut self, change: TableChange, why: &str, is_whole: bool) -> Attempt<()> {
+        if !self.may_pause() {
+            return Err(self.changed(why));
+        }
+        self.pause(format!("table {} {why}", self.settings.full_name()), change, is_whole);
+        Ok(())
+    }
+
+    fn may_pause(&self) -> bool {
+        self.settings.copied.as_ref().is_some_and(|table| table.options.pauses())
+    }
+
+    fn pause(&mut self, reason: String, change: TableChange, is_whole: bool) {
+        self.undecided.clear();
+        self.recent.clear();
+        if let Some(tracker) = &mut self.tracker {
+            tracker.pause(reason, change, is_whole);
+        }
     }
 
     pub(super) fn complete(&mut self) {
@@ -81,14 +136,35 @@ impl Table {
     }
 
     /// The error for a change that the job can't follow; `why` continues the table's name.
-    pub(super) fn changed(&self, why: &str) -> Fault {
+    fn changed(&self, why: &str) -> Fault {
         let hint = format!("its name in the job is `{}`; {START_OVER}", self.settings.name);
         Diagnostic::new(Code::CapturedTableChanged, format!("table {} {why}", self.settings.full_name())).hint(hint).into()
     }
 
     pub(super) fn describe(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
+        if self.settings.is_keyless_copy() && matches!(self.offset.progress, Progress::Through(_)) {
+            let reason = format!("table {} has no key, and its load was interrupted", self.settings.full_name());
+            self.pause(reason, TableChange::Unknown, false);
+        }
+        if self.is_paused() {
+            return Ok(());
+        }
+
+        match self.read_description(connection, variables) {
+            Err(Fault::Job(error)) if self.may_pause() => {
+                let is_whole = self.offset.partial.is_empty();
+                self.pause(error.message, TableChange::Unknown, is_whole);
+            }
+            other => other?,
+        }
+        self.is_described = true;
+        Ok(())
+    }
+
+    fn read_description(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
         let has_rows = self.delivered.progress != Progress::NotStarted;
-        self.description = Description::read(connection, &self.settings, variables, has_rows, !self.offset.is_complete())?;
+        let needs_key = !self.offset.is_complete() && !self.settings.is_keyless_copy();
+        self.description = Description::read(connection, &self.settings, variables, has_rows, needs_key)?;
 
         let mut types = self.description.types(&self.settings);
         let order = self.description.order.identity();
@@ -107,7 +183,10 @@ impl Table {
             self.offset_mut().lists = std::mem::take(&mut self.description.lists);
         }
 
+        // The planner of a copy has checked that earlier rows have NULL there.
+        let may_gain_columns = has_rows && self.tracker.is_some();
         let offset = self.offset_mut();
+        offset.added.extend(types.keys().filter(|name| may_gain_columns && !offset.types.contains_key(*name)).cloned());
         offset.types = types;
         offset.order = order;
         offset.has_server_charsets |= !has_rows;
@@ -162,9 +241,13 @@ impl Table {
     }
 
     pub(super) fn deliver(&mut self, log: Option<(u64, Value)>) -> Attempt<()> {
-        let own = self.has_moved().then(|| self.offset.entry());
+        let own = (self.offset != self.delivered).then(|| self.offset.entry());
         let rows = self.batches.take()?;
-        let entries = log.into_iter().chain(own).collect();
+        let state = self.tracker.as_mut().and_then(|tracker| {
+            tracker.count_replaced(self.batches.replaced.take());
+            tracker.deliver(self.offset.is_complete())
+        });
+        let entries = log.into_iter().chain(own).chain(state).collect();
         let delivery = Delivery { rows, entries, is_snapshot_complete: self.offset.is_complete() };
         self.delivered = self.offset.clone();
         self.reader.send(delivery).map_err(|_| Fault::Cancelled)
@@ -174,6 +257,8 @@ impl Table {
     pub(super) fn roll_back(&mut self) -> Attempt<()> {
         self.offset = self.delivered.clone();
         self.undecided.clear();
+        self.is_described = false;
+        self.batches.replaced.take();
         Ok(self.batches.take().map(drop)?)
     }
 }

@@ -309,6 +309,9 @@ impl<'a> Changes<'a> {
     pub fn delete_others(&mut self, sink: usize, target: &Target, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
         let table = &target.name;
         let mut keys = target.key_layout();
+        if keys.columns.is_empty() {
+            return self.connection.execute(&format!("DELETE FROM {table}"));
+        }
         keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
 
         let name = keys.table.clone();

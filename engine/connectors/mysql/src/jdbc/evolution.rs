@@ -128,6 +128,8 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
                 return mismatch(message(), "as it is part of the key, that needs `tiderace resync`");
             }
             Some(wider) => changes.push(Change::Widen(column, wider)),
+            // The source has converted its own values, and all rows are about to be replaced.
+            None if settings.is_copy && run.is_resync() && !is_key => changes.push(Change::Widen(column, declared)),
             None => {
                 let hint = format!(
                     "declare the type that the column has, or alter the column to {declared}; or drop it, and fill the table \

@@ -399,7 +399,7 @@ impl Ledger {
     /// The runtime hands each version to all sinks, one after the other, before the next. The last sink of the session commits for
     /// all, so that readers see all tables as of one checkpoint, and foreign keys between them hold.
     pub fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        self.held.release();
+        self.held.release_with(pieces);
         self.check_committed()?;
         *lock(&self.pending) = Some((version, pieces.to_vec()));
         let is_ready = |member: Arc<Self>| lock(&member.pending).as_ref().is_some_and(|(of, _)| *of == version);

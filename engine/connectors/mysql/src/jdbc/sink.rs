@@ -44,6 +44,8 @@ pub struct Settings {
     pub delivery: Delivery,
     pub refusals: Refusals,
     pub evolves_schema: bool,
+    /// It is a table of a copied database.
+    pub is_copy: bool,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
 }
@@ -80,6 +82,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         delivery: Delivery::read(options)?,
         refusals: Refusals::new(Policy::of(options)),
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
+        is_copy: options.copy().is_some(),
         unsent: AtomicU64::new(0),
         address,
         table,
@@ -126,8 +129,9 @@ impl PlannedSink for Sink {
         capabilities.updates_columns = true;
         capabilities.needs_one_publisher = true;
         capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
-        capabilities.replaces_rows =
-            !capabilities.is_at_least_once && !self.settings.key.is_empty() && !self.settings.delivery.allows_partial_commits;
+        capabilities.replaces_rows = !capabilities.is_at_least_once
+            && (!self.settings.key.is_empty() || self.settings.is_copy)
+            && !self.settings.delivery.allows_partial_commits;
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
@@ -240,6 +244,10 @@ impl TwoPhaseCommit for Sink {
 
     fn holds_back(&self, pieces: &[String]) -> Result<bool> {
         self.ledger().map_or(Ok(false), |ledger| ledger.holds_back(pieces))
+    }
+
+    fn has_foreign_keys(&self) -> bool {
+        self.ledger().is_some_and(|ledger| !ledger.target.parents.is_empty())
     }
 }
 

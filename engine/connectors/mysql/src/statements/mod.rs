@@ -1,5 +1,6 @@
 //! What a statement in the log means for a captured table. The log has no rows for the changes that such statements make.
 
+mod columns;
 mod partitions;
 
 use tiderace_connect::connect::TableChange::{self, Dropped, Rewritten, Truncated};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::Result;
+use tiderace_base::sync::lock;
 use tiderace_connect::connect::{Rejected, SourceBatch};
 use tiderace_connect::connection::capture::ROWS;
-use tiderace_connect::format::columns::{FieldSet, Kind};
+use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind};
 use tiderace_connect::format::rejected;
 
 use super::offset::Table;
@@ -74,7 +75,10 @@ impl Batch {
                 (Origin::Cell(at), _) if only_key.is_some_and(|key| !key.contains(&settings.read[at])) => column.append_filler(),
                 (Origin::Cell(at), _) if unchanged.contains(&at) => column.append_filler(),
                 (Origin::Cell(at), _) => {
-                    return append(column, cells.get(at).copied().flatten(), table.columns[settings.read[at]].form);
+                    let form = table.columns[settings.read[at]].form;
+                    if append_or_replace(column, cells.get(at).copied().flatten(), form, settings)? {
+                        lock(&settings.replaced).add(&settings.name, column.field.name(), weight);
+                    }
                 }
                 (Origin::Database, _) => return append(column, Some(&settings.server.database), TextForm::default()),
                 (Origin::Schema, _) => return append(column, Some(&table.schema), TextForm::default()),
@@ -121,5 +125,22 @@ impl Batch {
 
     pub fn take(&mut self) -> Result<Vec<SourceBatch>> {
         self.seal().map(|()| std::mem::take(&mut self.full))
+    }
+}
+
+/// Like [`append`], but returns `true` if it has put NULL for a value that the target of a copy can't hold.
+fn append_or_replace(column: &mut Column, cell: Cell<'_>, form: TextForm, settings: &Settings) -> Decode<bool> {
+    let Some(replaced) = settings.replaced_values else { return append(column, cell, form).map(|()| false) };
+    let is_float = matches!(column.kind, Kind::F32(_) | Kind::F64(_));
+    if replaced.non_finite && is_float && matches!(cell, Some("NaN" | "Infinity" | "-Infinity")) && column.field.is_nullable() {
+        column.append_filler();
+        return Ok(true);
+    }
+
+    // The slot of a value that doesn't fit is NULL, but that of an array has its first elements.
+    let is_null = |column: &Column| !matches!(column.kind, Kind::List { .. }) || cell.is_some_and(|text| !text.starts_with('{'));
+    match append(column, cell, form) {
+        Err(_) if column.field.is_nullable() && is_null(column) => Ok(true),
+        appended => appended.map(|()| false),
     }
 }

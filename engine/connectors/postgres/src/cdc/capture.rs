@@ -3,16 +3,19 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError};
+use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_connect::connect::{JobRun, SourceBatch};
+use tiderace_base::sync::lock;
+use tiderace_connect::connect::copy::Tracker;
+use tiderace_connect::connect::{JobRun, SourceBatch, TableChange};
 use tiderace_connect::connection::capture::Delivery;
 
 use super::batch::BATCH_BYTES_MAX;
 use super::feed::Feed;
-use super::group::{Group, Readers, Session};
+use super::group::{Group, Outlet, Readers, Session};
 use super::merge::{Merge, SENDER_TIMEOUT};
 use super::offset::{LogOffset, Offset, Phase, Table};
 use super::options::{Start, TAKE_OVER};
@@ -58,7 +61,7 @@ pub struct Lane {
     /// The offset after the last delivery.
     offset: Option<Offset>,
     /// By member.
-    outs: Vec<SyncSender<Delivery>>,
+    outs: Vec<Outlet>,
 }
 
 /// A lane's connections, and where it continues.
@@ -148,6 +151,8 @@ impl Capture {
                     }
                     waiting.set(Some(format!("{}: {message}", lane.feed.settings().server)));
                 }
+                Err(Fault::OfTable(oid, error)) => self.pause_table(oid, *error)?,
+                Err(Fault::Altered(oid)) => return self.await_restart(oid),
                 other => return other,
             }
 
@@ -156,12 +161,39 @@ impl Capture {
         }
     }
 
+    /// Goes on from the last delivery without a copied table. Fails for any other table.
+    fn pause_table(&mut self, oid: u32, error: Diagnostic) -> PgResult<()> {
+        let Some(at) = self.lanes.iter().position(|lane| lane.may_pause(oid)) else { return Err(error.into()) };
+        let lane = &mut self.lanes[at];
+        let Some(mut offset) = lane.offset.clone() else { return Err(error.into()) };
+
+        for table in offset.tables.extract_if(.., |table| table.oid == oid) {
+            if let Some(tracker) = &mut lane.outs[table.member].tracker {
+                tracker.pause(error.message.clone(), TableChange::Unknown, offset.log.is_between_transactions());
+            }
+            offset.paused.push(Table { is_paused: true, ..table });
+        }
+
+        self.current = at;
+        self.deliver_current(Update { rows: Vec::new(), offset: &offset, has_new_tables: true })
+    }
+
+    /// Reads no more, so that the next start gets the changes of an altered table with their new columns.
+    fn await_restart(&self, oid: u32) -> PgResult<()> {
+        let trackers = self.lanes.iter().flat_map(|lane| lane.readers_of(oid).filter_map(|at| lane.outs[at].tracker.as_ref()));
+        let Some(what) = trackers.map(Tracker::await_restart).next() else { return Err(Fault::Altered(oid)) };
+        self.group.waiting.set(Some(what));
+        loop {
+            pause(u32::MAX, &self.stop)?;
+        }
+    }
+
     /// Opens a connection for the queries of a lane, which becomes the current one.
     fn connect(&mut self, lane: usize) -> PgResult<Connection> {
         self.current = lane;
-        let sql = Connection::open(&self.lane().feed.settings().server, &self.stop)?.reporting_to(&self.group.waiting);
+        let mut sql = Connection::open(&self.lane().feed.settings().server, &self.stop)?.reporting_to(&self.group.waiting);
         self.has_connected = true;
-        Ok(sql)
+        sql.accept_any_bytes().map(|()| sql)
     }
 
     fn session(&mut self) -> PgResult<()> {
@@ -169,9 +201,9 @@ impl Capture {
         if start == Start::Snapshot {
             // Such a group has one lane.
             let mut sql = self.connect(0)?;
-            let mut offset = self.lane().offset.clone().unwrap_or(Offset { log: LogOffset::default(), tables: Vec::new() });
+            let mut offset = self.lane().offset.clone().unwrap_or_else(|| Offset::new(LogOffset::default(), []));
             resume::fit_tables(&mut sql, &self.lane().feed, &mut offset.tables)?;
-            self.lane().find_tables(&mut sql, &mut offset.tables)?;
+            self.lane().find_tables(&mut sql, &mut offset)?;
             return snapshot::read(self, &mut sql, &mut offset);
         }
 
@@ -218,7 +250,7 @@ impl Capture {
         for lane in &mut self.lanes {
             for (member, mut delivery) in lane.advance(updates.next().flatten()).into_iter().enumerate() {
                 loop {
-                    delivery = match lane.outs[member].try_send(delivery) {
+                    delivery = match lane.outs[member].queue.try_send(delivery) {
                         Ok(()) => break,
                         Err(TrySendError::Full(delivery)) if !(self.stop)() => delivery,
                         Err(_) => return Err(Fault::Stopped),
@@ -255,6 +287,36 @@ impl Lane {
                 );
             }
         }
+    }
+
+    /// The members that read a table, as of the last delivery.
+    fn readers_of(&self, oid: u32) -> impl Iterator<Item = usize> {
+        self.offset.iter().flat_map(|offset| &offset.tables).filter(move |table| table.oid == oid).map(|table| table.member)
+    }
+
+    fn may_pause(&self, oid: u32) -> bool {
+        // Only the position of a copied table can say that its snapshot has yet to begin while the others follow the log.
+        let lacks_members = self.offset.as_ref().is_none_or(|offset| offset.lacks_members(self.outs.len()));
+        let may_deliver = !lacks_members || self.outs.iter().all(|out| out.tracker.is_some());
+        may_deliver && self.readers_of(oid).next().is_some() && self.readers_of(oid).all(|at| self.feed.members[at].pauses())
+    }
+
+    /// The states of copied tables that have changed, by member.
+    fn track(&mut self, offset: &Offset) -> Vec<Option<(u64, Value)>> {
+        let mut are_loaded = vec![false; self.outs.len()];
+        for table in &offset.tables {
+            are_loaded[table.member] = table.is_loaded(offset.log.phase);
+            if let Some(tracker) = self.outs[table.member].tracker.as_mut().filter(|_| table.is_stale) {
+                tracker.mark_stale("has no key, and rows were updated or deleted");
+            }
+        }
+
+        let state = |(member, out): (usize, &mut Outlet)| {
+            let tracker = out.tracker.as_mut()?;
+            tracker.count_replaced(lock(&self.feed.members[member].replaced).take());
+            tracker.deliver(are_loaded[member])
+        };
+        self.outs.iter_mut().enumerate().map(state).collect()
     }
 
     /// Where transactions wait for their commit; `None` if they must wait on the server.
@@ -294,8 +356,11 @@ impl Lane {
         }
 
         let is_snapshot_complete = phase == Phase::Log;
-        let delivery = |entries| Delivery { rows: rows.next().unwrap_or_default(), entries, is_snapshot_complete };
-        offset.entries(&with_tables).map(delivery).collect()
+        let delivery = |(mut entries, state): (Vec<_>, Option<_>)| {
+            entries.extend(state);
+            Delivery { rows: rows.next().unwrap_or_default(), entries, is_snapshot_complete }
+        };
+        offset.entries(&with_tables).zip(self.track(offset)).map(delivery).collect()
     }
 
     /// Opens the replication connection, and checks that the server has all changes that the lane needs.
@@ -316,6 +381,7 @@ impl Lane {
             fault.diagnose(server, Code::SourceUnavailable).hint(hint).into()
         })?;
         stream.execute(&format!("SET wal_sender_timeout = {}", SENDER_TIMEOUT.as_millis()))?;
+        stream.accept_any_bytes()?;
 
         let [system, timeline, _lsn, _database] = stream.rows("IDENTIFY_SYSTEM")?.pop().ok_or_else(Fault::protocol)?;
         let system = parsed(&system)?;
@@ -336,13 +402,17 @@ impl Lane {
 
         if offset.lacks_members(feed.members.len()) {
             offset.reopen_snapshot();
-            self.find_tables(&mut sql, &mut offset.tables)?;
+            self.find_tables(&mut sql, &mut offset)?;
             publication::prepare(&mut sql, feed.settings(), &offset.tables, &self.comment(group), true)?;
             definition::check(&mut sql, &feed, &mut offset)?;
             // The snapshot must see all that was written before the tables were published.
             setup::await_writers(&mut sql, &group.waiting, stop)?;
+        } else if offset.tables.iter().any(|table| table.has_unread_keys) {
+            // Its rest must see all that an earlier connection has read of the log.
+            setup::await_writers(&mut sql, &group.waiting, stop)?;
         }
 
+        resume::set_baselines(&mut sql, &feed, &mut offset.tables)?;
         resume::bind(&mut offset, feed.settings())?;
         if !self.is_temporary {
             feed.retained.measure(&mut sql, feed.settings())?;
@@ -352,12 +422,12 @@ impl Lane {
     }
 
     /// Adds the tables of the sources that have none yet.
-    fn find_tables(&self, sql: &mut Connection, tables: &mut Vec<Table>) -> PgResult<()> {
+    fn find_tables(&self, sql: &mut Connection, offset: &mut Offset) -> PgResult<()> {
         for (member, settings) in self.feed.members.iter().enumerate() {
-            if !tables.iter().any(|table| table.member == member) {
+            if !offset.all_tables().any(|table| table.member == member) {
                 let found = setup::tables(sql, settings, member)?;
                 definition::check_descendants(sql, settings, &found)?;
-                tables.extend(found);
+                offset.tables.extend(found);
             }
         }
         Ok(())
@@ -379,8 +449,8 @@ impl Lane {
     ) -> PgResult<Offset> {
         let feed = self.feed.clone();
         let settings = feed.settings();
-        let mut offset = Offset { log, tables: Vec::new() };
-        self.find_tables(sql, &mut offset.tables)?;
+        let mut offset = Offset::new(log, []);
+        self.find_tables(sql, &mut offset)?;
 
         let comment = self.comment(group);
         if !self.is_temporary {

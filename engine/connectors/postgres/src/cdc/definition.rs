@@ -87,18 +87,18 @@ impl Definition {
 }
 
 /// Fails with `message`, unless the user has accepted the change `id`.
-pub fn accept(settings: &Settings, id: &str, message: String) -> PgResult<()> {
+pub fn accept(settings: &Settings, table: &Table, id: &str, message: String) -> PgResult<()> {
     if settings.accepted_changes.iter().any(|accepted| accepted == id) {
         tracing::warn!(code = %Code::CapturedTableChanged, "{message}");
         return Ok(());
     }
     let ids: Vec<&str> = settings.accepted_changes.iter().map(String::as_str).chain([id]).collect();
     let hint = format!("{NEW_SNAPSHOT}; or, to ignore this change, set '{ACCEPT_CHANGE}' = '{}' and resume", ids.join(","));
-    Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into())
+    Err(table.fault(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint)))
 }
 
 pub fn changed(table: &Table, how: &str) -> Fault {
-    Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name())).hint(NEW_SNAPSHOT).into()
+    table.fault(Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name())).hint(NEW_SNAPSHOT))
 }
 
 fn oids(tables: &[Table]) -> String {
@@ -117,6 +117,10 @@ fn by_table<const N: usize>(connection: &mut Connection, tables: &[Table], sql: 
 /// Fails if a table has changed in a way that the job can't follow. Otherwise updates the stored definitions, and returns whether
 /// any differs.
 pub fn check(connection: &mut Connection, feed: &Feed, offset: &mut Offset) -> PgResult<bool> {
+    if offset.tables.is_empty() {
+        return Ok(false);
+    }
+
     let running_xid = connection.value::<u64>("SELECT txid_snapshot_xmin(txid_current_snapshot())")? as u32;
     let mut differs = compare(connection, feed, &mut offset.tables, offset.log.running_xid)?;
     offset.log.running_xid = Some(running_xid);
@@ -164,7 +168,9 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
         let before = old.publication;
         let now = new.publication;
         if before.oid != now.oid {
-            return Err(changed(table, "may have unpublished changes: its publication was recreated"));
+            // That concerns all tables, so a copy doesn't pause this one.
+            let message = format!("table {} may have unpublished changes: its publication was recreated", table.full_name());
+            return Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(NEW_SNAPSHOT).into());
         }
 
         // The catalog doesn't show whether the publication has had other settings in between.
@@ -184,7 +190,7 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
 
         compare_types(table, &old.types, &new.types)?;
         if let Some(how) = tree_change(connection, settings, tables, table, &old.tree, &new.tree)? {
-            accept(settings, &new.change_id(), format!("table {} {how}", table.full_name()))?;
+            accept(settings, table, &new.change_id(), format!("table {} {how}", table.full_name()))?;
             accepted.push(table.oid);
         }
     }

@@ -42,17 +42,17 @@ impl Feed {
     /// The feed's offset, from those that its members have stored.
     pub fn combine(&self, offsets: Vec<Option<Offset>>) -> Result<Option<Offset>> {
         let logs: Vec<Option<LogOffset>> = offsets.iter().map(|offset| offset.as_ref().map(|offset| offset.log)).collect();
-        let tables = offsets.into_iter().flatten().flat_map(|offset| offset.tables).collect();
+        let tables = offsets.into_iter().flatten().flat_map(|offset| offset.tables.into_iter().chain(offset.paused));
 
         // A table without an offset joins the slot with a snapshot of its own.
         let first = logs.iter().copied().flatten().next();
         if logs.iter().all(|log| *log == first || log.is_none() && self.settings().start == Start::Initial) {
-            return Ok(first.map(|log| Offset { log, tables }));
+            return Ok(first.map(|log| Offset::new(log, tables)));
         }
 
         if self.settings().start == Start::Snapshot {
             // Older releases read such tables independently.
-            return Ok(Some(Offset { log: LogOffset::default(), tables }));
+            return Ok(Some(Offset::new(LogOffset::default(), tables)));
         }
 
         if let Some(added) = logs.iter().position(Option::is_none) {

@@ -8,7 +8,7 @@ use super::log::Log;
 use super::merge::{Merge, Order, Stream};
 use super::offset::Phase;
 use super::replay::Replay;
-use super::setup;
+use super::{setup, snapshot};
 use crate::fault::PgResult;
 
 /// How long changes are gathered into a batch.
@@ -78,6 +78,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
                 let is_torn = !merge.order.is_aligned() || logs.iter().any(Log::is_in_doubt);
                 let updates = logs.iter_mut().map(|log| log.update(is_torn).map(Some));
                 capture.deliver(updates.collect::<PgResult<Vec<Option<Update<'_>>>>>()?, Some(&mut merge))?;
+                continue_snapshots(capture, &mut logs)?;
                 messages = 0;
                 bytes = 0;
                 delivered = Instant::now();
@@ -109,4 +110,14 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
             }
         }
     }
+}
+
+/// Reads the next part of a snapshot whose last part the log has passed. Call it after a delivery.
+fn continue_snapshots(capture: &mut Capture, logs: &mut [Log]) -> PgResult<()> {
+    for (at, log) in logs.iter_mut().enumerate().filter(|(_, log)| log.offset.log.phase == Phase::Snapshot) {
+        capture.current = at;
+        log.await_passed()?;
+        snapshot::read(capture, &mut log.sql, &mut log.offset)?;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
 use tiderace_base::error::Result;
+use tiderace_connect::connect::copy::Tracker;
 use tiderace_connect::connection::Waiting;
 use tiderace_connect::connection::capture::Delivery;
 
@@ -37,7 +38,7 @@ pub struct Membership {
 #[derive(Debug, Default)]
 struct Opening {
     session: Arc<Session>,
-    readers: Vec<((usize, usize), Option<Offset>, SyncSender<Delivery>)>,
+    readers: Vec<((usize, usize), Option<Offset>, Outlet)>,
 }
 
 /// One capture, as its readers see it.
@@ -50,8 +51,16 @@ pub struct Session {
     pub outcome: OnceLock<Result<()>>,
 }
 
-/// The stored offset of a feed's readers, and their queues by member. Every source of the group gets every delivery.
-pub type Readers = (Option<Offset>, Vec<SyncSender<Delivery>>);
+/// The capture's end of one reader.
+#[derive(Debug)]
+pub struct Outlet {
+    pub queue: SyncSender<Delivery>,
+    /// Set for a table of a copied database.
+    pub tracker: Option<Tracker>,
+}
+
+/// The stored offset of a feed's readers, and their outlets by member. Every source of the group gets every delivery.
+pub type Readers = (Option<Offset>, Vec<Outlet>);
 
 impl Group {
     /// Forms a group of sources that [can be merged](feed::can_merge); returns their memberships.
@@ -97,7 +106,7 @@ impl Membership {
     }
 
     /// Registers a reader. The last one also gets what the capture needs, by feed.
-    pub fn join(&self, offset: Option<Offset>, out: SyncSender<Delivery>) -> Result<(Arc<Session>, Option<Vec<Readers>>)> {
+    pub fn join(&self, offset: Option<Offset>, out: Outlet) -> Result<(Arc<Session>, Option<Vec<Readers>>)> {
         let mut opening = self.group.opening();
         opening.readers.push(((self.feed, self.member), offset, out));
         if opening.readers.len() < self.group.sources() {

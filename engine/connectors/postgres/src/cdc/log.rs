@@ -8,20 +8,24 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connection::Waiting;
 
 use super::audit::{self, Audit, Recent, Scanned};
+use super::baseline::Baseline;
 use super::batch::{BATCH_ROWS, Batch};
 use super::capture::Update;
 use super::definition::{self, changed};
 use super::feed::Feed;
-use super::offset::{Offset, Phase, Table, Visibility};
+use super::offset::{Offset, Phase, Table};
 use super::options::{Origin, Settings};
 use super::pgoutput::{Change, Message, Transaction, Tuple};
 use super::replay::Replay;
-use super::rewrite;
+use super::rewrite::{self, ABSENT};
 use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
 use super::snapshot::{column, ranges_of, typed};
 use crate::connection::{Connection, Row, list};
 use crate::fault::{Fault, PgResult, Stop, pause};
 use crate::message::Cell;
+
+/// How many transactions are remembered before the log waits until they are visible.
+const PASSED_MAX: usize = 1 << 16;
 
 pub struct Log {
     feed: Arc<Feed>,
@@ -50,6 +54,8 @@ pub struct Log {
     open: Option<(Transaction, u64)>,
     /// During the hand-over, rows wait here until their batch ends.
     held: Vec<Held>,
+    /// The transactions of the hand-over. The rest of the snapshot must see them, as their changes of unread keys are dropped.
+    passed: Vec<u32>,
     /// The index of a table with a rewrite whose effect is not yet known.
     rewritten: Option<usize>,
     audit: Option<Audit>,
@@ -77,10 +83,12 @@ fn partial(table: &Table, version: u32, what: &str) -> Fault {
     let name = table.full_name();
     let also = if table.is_partitioned { ", and do the same for each partition" } else { "" };
     let hint = format!("{}{also}; then {NEW_SNAPSHOT}", setup::full_identity_hint(&name, version));
-    Diagnostic::new(Code::PartialRow, format!("a change of {name} lacks {what}")).hint(hint).into()
+    table.fault(Diagnostic::new(Code::PartialRow, format!("a change of {name} lacks {what}")).hint(hint))
 }
 
 /// The cells of the row with this key as a transaction left it; `None` if another has changed it since.
+///
+/// A copy takes the row as it is now, and gets `None` if it is gone: the log has yet to show what has happened to it since.
 fn fetch(
     sql: &mut Connection,
     settings: &Settings,
@@ -89,13 +97,10 @@ fn fetch(
     xid: u32,
     stop: &Stop,
 ) -> PgResult<Option<Vec<Option<String>>>> {
-    // A commit is in the log before it is visible.
-    while !sql.value::<Visibility>("SELECT txid_current_snapshot()")?.sees(xid) {
-        pause(0, stop)?;
-    }
-
+    setup::await_visible(sql, &[xid], stop)?;
+    let version = if settings.is_stateless_copy() { String::new() } else { format!("AND t.xmin = '{xid}'::xid") };
     sql.send_query(&format!(
-        "SELECT {} FROM {} t WHERE ({}) = ({}) AND t.xmin = '{xid}'::xid",
+        "SELECT {} FROM {} t WHERE ({}) = ({}) {version}",
         list(settings.cells(table).map(column)),
         table.alone(),
         list(table.key.iter().map(column)),
@@ -104,6 +109,9 @@ fn fetch(
 
     let found = match sql.row().map(|row| row.map(|cells| cells.iter().map(|cell| cell.map(str::to_owned)).collect())) {
         Ok(None) => return Ok(None),
+        Err(Fault::Refused { message, .. }) if settings.is_stateless_copy() => {
+            return Err(changed(table, &format!("has a long value that cannot be read: {message}")));
+        }
         Err(fault) if fault.has_state(INSUFFICIENT_PRIVILEGE) => None,
         other => other?,
     };
@@ -127,6 +135,7 @@ impl Log {
             sparse: BTreeMap::new(),
             open: None,
             held: Vec::new(),
+            passed: Vec::new(),
             rewritten: None,
             audit: None,
             recent: Recent::default(),
@@ -148,6 +157,9 @@ impl Log {
                 if self.rewritten.is_some() {
                     self.recent.push(transaction.xid);
                 }
+                if at.phase != Phase::Log {
+                    self.passed.push(transaction.xid);
+                }
             }
             Message::Commit { end_lsn } => {
                 at.lsn = at.lsn.max(end_lsn);
@@ -157,6 +169,7 @@ impl Log {
                 }
             }
             Message::Relation { table, columns, identity } => {
+                self.check_baseline(table)?;
                 let needs_old_rows = |root: &u32| {
                     self.offset.tables.iter().any(|of| of.oid == *root && self.feed.members[of.member].upsert_key.is_none())
                 };
@@ -196,6 +209,20 @@ impl Log {
         Ok(())
     }
 
+    /// Fails if a copied table has been altered since the capture connected.
+    fn check_baseline(&mut self, oid: u32) -> PgResult<()> {
+        let mut tables = self.offset.tables.iter().filter(|table| table.oid == oid);
+        let Some(baseline) = tables.find_map(|table| table.baseline.as_ref()) else { return Ok(()) };
+        setup::await_visible(&mut self.sql, self.open.map(|(transaction, _)| transaction.xid).as_slice(), &self.stop)?;
+        let is_altered = Baseline::read(&mut self.sql, &[oid])?.iter().any(|(_, now)| !now.has_columns_of(baseline));
+        if is_altered { Err(Fault::Altered(oid)) } else { Ok(()) }
+    }
+
+    /// Waits until a new snapshot sees all transactions of the hand-over.
+    pub fn await_passed(&mut self) -> PgResult<()> {
+        setup::await_visible(&mut self.sql, &std::mem::take(&mut self.passed), &self.stop)
+    }
+
     /// Notes the columns of a table's changes from here on. `identity` names those of its old keys, if it logs any.
     fn describe(&mut self, oid: u32, columns: &[(&str, (u32, i32))], identity: &[&str]) -> PgResult<()> {
         let mut layouts = Vec::new();
@@ -222,7 +249,7 @@ impl Log {
             self.described = table.is_partitioned.then_some(oid);
         }
 
-        if !layouts.is_empty() {
+        if !layouts.is_empty() || self.offset.paused.iter().any(|table| table.oid == oid) {
             self.layouts.insert(oid, layouts);
         }
 
@@ -258,6 +285,11 @@ impl Log {
             indexes.as_ref().ok_or_else(|| changed(table, "has changes without the columns or the key that the job reads"))?;
         let settings = &self.feed.members[table.member];
         let is_upsert = settings.upsert_key.is_some();
+        let is_insert = change.old.is_none() && !change.lacks_old;
+        if settings.is_keyless_copy() && !is_insert {
+            self.offset.tables[index].is_stale = true;
+            return Ok(());
+        }
 
         let is_padded = |old: &Tuple<'a>| {
             let most = self.sparse.range((table.oid, 0)..=(table.oid, u32::MAX)).map(|(_, count)| *count).max();
@@ -277,7 +309,8 @@ impl Log {
             // A value that wasn't sent is never NULL; NULL here marks the columns that an old key omits.
             let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
             for at in indexes {
-                let value = tuple.get(*at).ok_or_else(Fault::protocol)?.or_else(|| of_old(*at));
+                let sent = if *at == ABSENT { &Some(None) } else { tuple.get(*at).ok_or_else(Fault::protocol)? };
+                let value = sent.or_else(|| of_old(*at));
                 if value.is_none() {
                     unknown.push(row.len());
                 }
@@ -291,10 +324,9 @@ impl Log {
         let mut new = Row::new();
         let key = settings.read.len();
         let unknown = select(&change.old, &mut old)?;
-        let mut unchanged = select(&change.new, &mut new)?;
+        let unchanged = select(&change.new, &mut new)?;
         let retracts = change.old.is_some() && !(is_upsert && change.new.is_some() && old[key..] == new[key..]);
 
-        let is_insert = change.old.is_none() && !change.lacks_old;
         let replaces = !is_insert && !retracts;
         let lacks_value = || partial(table, self.version, "a TOASTed value that the update did not change");
         if retracts && !unknown.is_empty() || unchanged.iter().any(|at| !is_upsert || *at >= key) {
@@ -303,22 +335,33 @@ impl Log {
 
         // The job's state has the missing values only under the old key.
         let mut fetched = None;
+        let mut has_new = change.new.is_some();
         let is_in_state = || replaces && settings.origins.contains(&Origin::Unchanged);
         if !unchanged.is_empty() && !is_in_state() {
             let key: Vec<&str> = new[key..].iter().flatten().copied().collect();
-            fetched = Some(fetch(&mut self.sql, settings, table, &key, transaction.xid, &self.stop)?.ok_or_else(lacks_value)?);
-            unchanged.clear();
+            fetched = fetch(&mut self.sql, settings, table, &key, transaction.xid, &self.stop)?;
+            has_new = fetched.is_some();
+            if !has_new && !settings.is_stateless_copy() {
+                return Err(lacks_value());
+            }
         }
 
         if retracts {
             self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &old)?;
         }
 
-        let head = Head { table: index, transaction, weight: 1, unchanged, replaces };
         match fetched {
-            Some(fetched) => self.add(head, &fetched.iter().map(Option::as_deref).collect::<Row<'_>>()),
-            None if change.new.is_some() => self.add(head, &new),
-            None => Ok(()),
+            Some(fetched) => {
+                let cell = |(at, sent): (usize, &Cell<'a>)| if unchanged.contains(&at) { fetched[at].as_deref() } else { *sent };
+                let row: Row<'_> = new.iter().enumerate().map(cell).collect();
+                self.add(Head { table: index, transaction, weight: 1, unchanged: SmallVec::new(), replaces }, &row)
+            }
+            None if has_new => self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &new),
+            None => {
+                // The delete of a row that is gone will take away what was never added.
+                self.offset.tables[index].checksum.take_if(|_| change.new.is_some());
+                Ok(())
+            }
         }
     }
 
@@ -346,7 +389,10 @@ impl Log {
 
     /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when it is complete.
     pub fn hand_over(&mut self) -> PgResult<()> {
-        let Phase::HandOver(end) = self.offset.log.phase else { return Ok(()) };
+        if self.offset.log.phase == Phase::Log {
+            return Ok(());
+        }
+
         let held = std::mem::take(&mut self.held);
         let tables = &self.offset.tables;
         let mut seen: Vec<_> = held.iter().map(|row| tables[row.head.table].has_seen(row.head.transaction.xid)).collect();
@@ -361,7 +407,7 @@ impl Log {
             };
             let keys: Vec<Vec<&str>> = rows.iter().map(key).collect();
             for (at, range) in rows.iter().zip(ranges_of(&mut self.sql, table, &keys)?) {
-                seen[*at] = Some(range.seen.sees(held[*at].head.transaction.xid));
+                seen[*at] = Some(range.is_none_or(|range| range.seen.sees(held[*at].head.transaction.xid)));
             }
         }
 
@@ -371,14 +417,11 @@ impl Log {
             }
         }
 
-        if self.offset.log.lsn >= end {
-            self.offset.log.phase = Phase::Log;
-            for table in &mut self.offset.tables {
-                table.ranges.clear();
-            }
+        if matches!(self.offset.log.phase, Phase::HandOver(end) if self.offset.log.lsn >= end) {
+            self.offset.end_hand_over();
         }
 
-        Ok(())
+        if self.passed.len() > PASSED_MAX { self.await_passed() } else { Ok(()) }
     }
 
     pub fn check_catalog(&mut self) -> PgResult<()> {

@@ -5,6 +5,7 @@
 //! ```
 
 mod audit;
+mod baseline;
 mod batch;
 mod capture;
 mod definition;
@@ -37,12 +38,14 @@ use tiderace_connect::connect::{
     Position, ReplicationSlot, Resumable, Slot, SourceCapabilities, SourceReader,
 };
 
+pub use baseline::has_gained_null_columns;
 use feed::Feed;
 use group::{Group, Membership};
-use offset::LogOffset;
 pub use offset::Offset;
+use offset::{LogOffset, Phase};
 pub use options::{ONLY_OWN_ROWS, RUNTIME_OPTIONS, is_upsert};
 use options::{Origin, Settings, Start};
+pub use publication::out_of_reach;
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "postgres-cdc",
@@ -102,7 +105,7 @@ impl PlannedSource for CdcSource {
 
     fn declare<'a>(&'a self, capabilities: &mut SourceCapabilities<'a>) {
         capabilities.is_bounded = self.is_bounded();
-        capabilities.is_append_only = self.is_bounded() && self.settings.upsert_key.is_none();
+        capabilities.is_append_only = self.is_bounded() && self.settings.upsert_key.is_none() || self.settings.is_keyless_copy();
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
         capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
@@ -112,6 +115,9 @@ impl PlannedSource for CdcSource {
         capabilities.checkpoint_listener = Some(self);
         capabilities.slot = Some(self);
         capabilities.linked = Some(self);
+        capabilities.copied_table = self.settings.copied.as_ref();
+        capabilities.last_change_counts =
+            self.settings.is_stateless_copy() || self.settings.copied.is_some() && self.settings.upsert_key.is_none();
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
@@ -143,7 +149,9 @@ impl PlannedSource for CdcSource {
             return Ok(Box::new(NoRows));
         }
         let membership = self.membership();
-        reader::open(membership, Offset::read(position, membership.member)?)
+        let offset = Offset::read(position, membership.member)?;
+        let is_loaded = offset.as_ref().is_some_and(|offset| offset.log.phase == Phase::Log);
+        reader::open(membership, offset, self.settings.copied.as_ref().map(|table| table.track(position, is_loaded)))
     }
 }
 

@@ -7,11 +7,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
+use tiderace_connect::connect::copy::TableState;
 
+use super::baseline::Baseline;
 use super::definition::Definition;
 use super::rewrite::Rewrite;
 use crate::catalog::Attribute;
 use crate::connection::identifier;
+use crate::fault::Fault;
 
 /// The storage format version.
 const LAYOUT: u64 = 1;
@@ -29,6 +32,8 @@ const CHECKSUMS: &str = "checksums";
 pub struct Offset {
     pub log: LogOffset,
     pub tables: Vec<Table>,
+    /// Their changes are only counted.
+    pub paused: Vec<Table>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,6 +95,17 @@ pub struct Table {
     pub key: Vec<Attribute>,
     /// The ranges read so far, in key order; empty in [`Phase::Log`].
     pub ranges: Vec<KeyRange>,
+    /// The log is read although keys after those ranges are not. The transactions that read them will see all of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unread_keys: bool,
+    /// It is one of [`Offset::paused`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
+    /// It has no key, and has had a change other than an insert.
+    #[serde(skip)]
+    pub is_stale: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
     /// `None` in older checkpoints, and without a log.
     #[serde(default)]
     pub definition: Option<Definition>,
@@ -142,6 +158,10 @@ impl Table {
         format!("{}.{}", identifier(&self.schema), identifier(&self.name))
     }
 
+    pub fn fault(&self, error: Diagnostic) -> Fault {
+        Fault::OfTable(self.oid, Box::new(error))
+    }
+
     /// Excludes inheriting tables, whose changes are logged under their own names.
     pub fn alone(&self) -> String {
         format!("{}{}", if self.is_partitioned { "" } else { "ONLY " }, self.full_name())
@@ -149,12 +169,33 @@ impl Table {
 
     /// Whether the snapshot includes this transaction's changes; `None`: that depends on the key.
     pub fn has_seen(&self, xid: u32) -> Option<bool> {
-        let seeing = self.ranges.iter().filter(|range| range.seen.sees(xid)).count();
-        (seeing == 0 || seeing == self.ranges.len()).then_some(seeing > 0)
+        let unread = usize::from(self.has_unread_keys);
+        let seeing = self.ranges.iter().filter(|range| range.seen.sees(xid)).count() + unread;
+        (seeing == 0 || seeing == self.ranges.len() + unread).then_some(seeing > 0)
+    }
+
+    /// Whether the snapshot lacks some of its keys. Not for [`Phase::Log`].
+    pub fn is_unread(&self) -> bool {
+        self.ranges.last().is_none_or(|range| range.through.is_some())
+    }
+
+    /// Whether its emitted rows are the whole table as of the log's position.
+    pub fn is_loaded(&self, phase: Phase) -> bool {
+        phase == Phase::Log || matches!(&self.ranges[..], [KeyRange { through: None, seen }] if seen.xmax.is_none())
     }
 }
 
 impl Offset {
+    pub fn new(log: LogOffset, tables: impl IntoIterator<Item = Table>) -> Self {
+        let (paused, tables) = tables.into_iter().partition(|table| table.is_paused);
+        Self { log, tables, paused }
+    }
+
+    /// The paused tables too.
+    pub fn all_tables(&self) -> impl Iterator<Item = &Table> {
+        self.tables.iter().chain(&self.paused)
+    }
+
     /// One source's part. `None`: the checkpoint was taken before the capture began.
     pub fn read(position: &Position, member: usize) -> Result<Option<Self>> {
         let Some(version) = position.get(&VERSION) else { return Ok(None) };
@@ -163,7 +204,7 @@ impl Offset {
             (Some(log), Some(tables)) if *version == LAYOUT => {
                 let checksum = |at: usize| position.get(&LOG)?.get(CHECKSUMS)?.get(at)?.as_u64();
                 let tables = tables.into_iter().enumerate().map(|(at, table)| Table { member, checksum: checksum(at), ..table });
-                Ok(Some(Self { log, tables: tables.collect() }))
+                Ok(Some(Self::new(log, tables)))
             }
             _ => Err(Diagnostic::new(
                 Code::CheckpointDamaged,
@@ -180,16 +221,26 @@ impl Offset {
         self.log.phase = Phase::Snapshot;
     }
 
+    /// Call it when the log has passed all that the snapshot has seen so far.
+    pub fn end_hand_over(&mut self) {
+        let is_complete = self.tables.iter().all(|table| !table.has_unread_keys);
+        self.log.phase = if is_complete { Phase::Log } else { Phase::Snapshot };
+        for table in &mut self.tables {
+            let read = table.ranges.pop().map(|last| KeyRange { through: last.through, seen: Visibility::default() });
+            table.ranges = Vec::from_iter(read.filter(|_| !is_complete));
+        }
+    }
+
     /// Whether some of a slot's `members` have no tables yet.
     pub fn lacks_members(&self, members: usize) -> bool {
-        BTreeSet::from_iter(self.tables.iter().map(|table| table.member)).len() < members
+        BTreeSet::from_iter(self.all_tables().map(|table| table.member)).len() < members
     }
 
     /// The entries of each source's position.
     pub fn entries(&self, with_tables: &[bool]) -> impl Iterator<Item = Vec<(u64, Value)>> {
         let log = json!(self.log);
         let mut members = vec![Vec::new(); with_tables.len()];
-        for table in &self.tables {
+        for table in self.all_tables() {
             members[table.member].push(table);
         }
 
@@ -206,6 +257,10 @@ impl Offset {
 }
 
 impl LogOffset {
+    pub fn is_between_transactions(&self) -> bool {
+        self.begun.is_none() && !self.is_torn
+    }
+
     /// The end of the log that the delivered rows depend on.
     pub fn horizon(&self) -> u64 {
         self.lsn.max(self.snapshot_lsn).max(self.begun.map_or(0, |(commit_lsn, _)| commit_lsn + 1))
@@ -221,10 +276,12 @@ pub fn awaits_snapshot() -> (u64, Value) {
     (AWAITS_SNAPSHOT, json!(true))
 }
 
-/// Whether the rows delivered up to this position are the tables as of one commit.
+/// Whether the rows delivered up to this position are the tables as of one commit. The load of a copied table doesn't count, as
+/// it holds back only that table.
 pub fn is_consistent(position: &Position) -> bool {
-    LogOffset::read(position)
-        .map_or(!position.contains_key(&AWAITS_SNAPSHOT), |log| log.phase == Phase::Log && log.begun.is_none() && !log.is_torn)
+    let log = LogOffset::read(position);
+    let is_loaded = log.map_or(!position.contains_key(&AWAITS_SNAPSHOT), |log| log.phase == Phase::Log);
+    log.is_none_or(|log| log.is_between_transactions()) && (is_loaded || TableState::read(position).is_some())
 }
 
 /// An LSN as PostgreSQL writes it.

@@ -1,10 +1,12 @@
 //! The options of `postgres-cdc`, by Flink CDC's names.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result, Span};
 use tiderace_connect::connect::OptionType::{self, Bool, Choice, Integer, Text};
+use tiderace_connect::connect::copy::{CopiedTable, CopyOptions, ReplacedCount, ReplacedValues};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec, UNCHANGED};
 
@@ -114,6 +116,16 @@ fn default_slot(options: &Options) -> String {
     "tiderace_".chars().chain(letters).take(63).collect()
 }
 
+fn slot_of(options: &Options) -> String {
+    options.text("slot.name").map_or_else(|| default_slot(options), str::to_owned)
+}
+
+/// The publication's name, and whether the job may create and extend it.
+pub fn publication_of(options: &Options) -> Result<(String, bool)> {
+    let name = options.text("debezium.publication.name").map_or_else(|| slot_of(options), str::to_owned);
+    Ok((name, options.choice("debezium.publication.autocreate.mode", CREATION)? != Some("disabled")))
+}
+
 pub const METADATA: &[(&str, &str)] =
     &[("database_name", "STRING"), ("schema_name", "STRING"), ("table_name", "STRING"), ("op_ts", "TIMESTAMP_LTZ(3)")];
 
@@ -176,6 +188,11 @@ pub struct Settings {
     pub declared_types: Vec<DataType>,
     pub read: Vec<usize>,
     pub upsert_key: Option<Vec<usize>>,
+    /// Set if it follows a table of a copied database.
+    pub copied: Option<Arc<CopiedTable>>,
+    pub replaced_values: Option<ReplacedValues>,
+    /// Since the last delivery.
+    pub replaced: Mutex<ReplacedCount>,
 }
 
 pub fn is_upsert(options: &Options) -> bool {
@@ -195,7 +212,7 @@ impl Settings {
             .choice("scan.incremental.snapshot.enabled", &["true"])
             .map_err(|e| e.hint("snapshots are always incremental; remove the option"))?;
 
-        let slot = options.text("slot.name").map_or_else(|| default_slot(options), str::to_owned);
+        let slot = slot_of(options);
         if !(1..64).contains(&slot.len()) || !slot.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
             return Err(options.invalid("slot.name", "must consist of 1 to 63 lowercase letters, digits and underscores"));
         }
@@ -231,6 +248,14 @@ impl Settings {
             });
         }
 
+        let (publication, creates_publication) = publication_of(options)?;
+        let start = match options.choice("scan.startup.mode", STARTS)? {
+            Some("latest-offset") => Start::Latest,
+            Some("committed-offset") => Start::Committed,
+            Some("snapshot") => Start::Snapshot,
+            _ => Start::Initial,
+        };
+
         Ok(Self {
             name: table.name.to_owned(),
             span: options.span("slot.name"),
@@ -252,14 +277,12 @@ impl Settings {
             declared_types: table.physical.fields().iter().map(|field| field.data_type().clone()).collect(),
             schema_name: options.required("schema-name")?.to_owned(),
             table_name: options.required("table-name")?.to_owned(),
-            publication: options.text("debezium.publication.name").unwrap_or(&slot).to_owned(),
-            creates_publication: options.choice("debezium.publication.autocreate.mode", CREATION)? != Some("disabled"),
-            start: match options.choice("scan.startup.mode", STARTS)? {
-                Some("latest-offset") => Start::Latest,
-                Some("committed-offset") => Start::Committed,
-                Some("snapshot") => Start::Snapshot,
-                _ => Start::Initial,
-            },
+            publication,
+            creates_publication,
+            start,
+            copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
+            replaced_values: options.copy().and_then(|copy| copy.replaced_values),
+            replaced: Mutex::default(),
             chunk_rows: options
                 .parsed(CHUNK, "1 or more", |text| text.parse::<u32>().ok().filter(|rows| *rows > 0))?
                 .map_or(8096, u64::from),
@@ -271,6 +294,30 @@ impl Settings {
             declared,
             read,
         })
+    }
+
+    fn copy(&self) -> Option<&CopyOptions> {
+        self.copied.as_ref().map(|table| &*table.options)
+    }
+
+    /// Whether a change that the job can't follow pauses the table, instead of stopping the job.
+    pub fn pauses(&self) -> bool {
+        self.copy().is_some_and(CopyOptions::pauses)
+    }
+
+    /// Whether the job is planned again when the table gets other columns.
+    pub fn follows_changes(&self) -> bool {
+        self.copy().is_some_and(|copy| copy.follows_changes)
+    }
+
+    /// Whether its upserts reach the sink without the job's state.
+    pub fn is_stateless_copy(&self) -> bool {
+        self.copy().is_some_and(|copy| copy.is_stateless)
+    }
+
+    /// Whether it emits only inserts, and asks for another load after any other change.
+    pub fn is_keyless_copy(&self) -> bool {
+        self.copied.as_ref().is_some_and(|table| !table.has_key)
     }
 
     /// The job's type for one of [`Self::cells`]; `None` if that is only read as a part of the key.

@@ -1,7 +1,11 @@
 //! The publication that a slot is read with.
 
+use std::collections::BTreeSet;
+
+use tiderace_connect::connect::Options;
+
 use super::offset::Table;
-use super::options::{Settings, Start};
+use super::options::{Settings, Start, publication_of};
 use super::setup::{INSUFFICIENT_PRIVILEGE, NEEDS_GENERATED_COLUMNS, is_part_of, not_set_up};
 use crate::connection::{Connection, identifier, list, literal};
 use crate::fault::PgResult;
@@ -30,6 +34,21 @@ pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables:
         list(tables.iter().map(|table| table.oid.to_string())),
     ))?;
     Ok(tables.iter().filter(|table| !published.contains(&[table.oid.to_string()])).collect())
+}
+
+/// The name of the publication, and the OIDs of the tables that it lacks and the job can't add. None if it doesn't exist.
+pub fn out_of_reach(connection: &mut Connection, options: &Options) -> PgResult<(String, BTreeSet<String>)> {
+    let (name, may_extend) = publication_of(options)?;
+    let oids = connection.rows::<1>(&format!(
+        "SELECT c.oid FROM pg_publication p, pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+         WHERE pubname = {name} AND NOT puballtables AND relkind IN ('r', 'p') \
+           AND (nspname, relname) NOT IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = {name}) \
+           AND ({may_extend} AND starts_with(obj_description(p.oid, 'pg_publication'), {comment}) \
+             AND pg_has_role(relowner, 'USAGE') AND pg_has_role(pubowner, 'USAGE')) IS NOT TRUE",
+        name = literal(&name),
+        comment = literal(CREATED_HERE),
+    ))?;
+    Ok((identifier(&name), oids.into_iter().flatten().collect()))
 }
 
 /// Creates the publication, or adds tables to one that a job has created, and checks it. `owns_slot`: such a publication gets

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::SourceReader;
+use tiderace_connect::connect::copy::Tracker;
 use tiderace_connect::connection::capture::{CaptureReader, CaptureThread, DELIVERIES_MAX};
 
 use super::capture::Capture;
-use super::group::{Membership, Session};
+use super::group::{Membership, Outlet, Session};
 use super::offset::{Offset, awaits_snapshot};
 use super::options::Start;
 use crate::fault::TICK;
@@ -30,14 +31,15 @@ struct Member {
     watcher: Option<Thread>,
 }
 
-pub fn open(membership: &Membership, offset: Option<Offset>) -> Result<Box<dyn SourceReader>> {
+pub fn open(membership: &Membership, offset: Option<Offset>, tracker: Option<Tracker>) -> Result<Box<dyn SourceReader>> {
     let feed = membership.feed();
-    let (out, deliveries) = sync_channel(DELIVERIES_MAX);
+    let (queue, deliveries) = sync_channel(DELIVERIES_MAX);
     let run = feed.run();
     let awaits_start = feed.settings().start == Start::Latest && offset.is_none() && run.checkpoints.is_some();
-    let entries = Vec::from_iter((offset.is_none() && feed.settings().start.has_snapshot()).then(awaits_snapshot));
+    let mut entries = Vec::from_iter((offset.is_none() && feed.settings().start.has_snapshot()).then(awaits_snapshot));
+    entries.extend(tracker.as_ref().map(Tracker::entry));
 
-    let (session, readers) = membership.join(offset, out)?;
+    let (session, readers) = membership.join(offset, Outlet { queue, tracker })?;
     let capture = readers.map(|readers| Capture::new(membership.group.clone(), session.clone(), readers));
     let member = Member { session, capture, thread: None, watcher: None };
 

@@ -1,16 +1,18 @@
 //! Fits a stored offset to a job that was edited or restored from a savepoint.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tiderace_base::error::{Code, Diagnostic};
 use twox_hash::XxHash3_64;
 
+use super::baseline::Baseline;
+use super::definition::changed;
 use super::feed::Feed;
 use super::offset::{LogOffset, Offset, Table};
 use super::options::{Settings, Start, TAKE_OVER};
 use super::setup::{self, not_set_up};
-use crate::catalog::{attributes, find};
+use crate::catalog::{Attribute, attributes, find};
 use crate::connection::{Connection, literal};
 use crate::fault::{PgResult, Stop};
 
@@ -19,7 +21,22 @@ pub fn fit_tables(sql: &mut Connection, feed: &Feed, tables: &mut [Table]) -> Pg
     tables.iter_mut().try_for_each(|table| fit_table(sql, &feed.members[table.member], table))
 }
 
+/// Gives the tables of a copy a new [`Baseline`].
+pub fn set_baselines(sql: &mut Connection, feed: &Feed, tables: &mut [Table]) -> PgResult<()> {
+    let is_wanted = |table: &Table| feed.members[table.member].follows_changes();
+    let oids = Vec::from_iter(tables.iter().filter(|table| is_wanted(table)).map(|table| table.oid));
+    let baselines = BTreeMap::from_iter(Baseline::read(sql, &oids)?);
+    for table in tables {
+        table.baseline = baselines.get(&table.oid).filter(|_| is_wanted(table)).cloned();
+    }
+    Ok(())
+}
+
 fn fit_table(sql: &mut Connection, settings: &Settings, table: &mut Table) -> PgResult<()> {
+    if table.key.is_empty() && table.ranges.last().is_some_and(|range| range.through.is_some()) {
+        return Err(changed(table, "has no key, and its load was interrupted"));
+    }
+
     let is_as_declared = table.columns.iter().map(|column| &column.name).eq(&settings.declared);
     if !is_as_declared {
         let all = attributes(sql, table.oid)?;
@@ -32,7 +49,10 @@ fn fit_table(sql: &mut Connection, settings: &Settings, table: &mut Table) -> Pg
                 Err(_) => find(&table.columns, declared, &table.name).ok(),
             };
             has_new |= stored.is_none();
-            stored.map_or(now, Ok).cloned()
+            stored.map_or_else(
+                || now.map(|now| Attribute { is_added: settings.copied.is_some(), ..now.clone() }),
+                |stored| Ok(stored.clone()),
+            )
         };
 
         table.columns = settings.declared.iter().map(column).collect::<Result<_, _>>()?;
@@ -52,7 +72,7 @@ fn fit_table(sql: &mut Connection, settings: &Settings, table: &mut Table) -> Pg
 
 /// Records which slot and tables an offset is of. Fails if it is within a transaction, and counts the changes of other tables.
 pub fn bind(offset: &mut Offset, settings: &Settings) -> PgResult<()> {
-    let oids: BTreeSet<u32> = offset.tables.iter().map(|table| table.oid).collect();
+    let oids: BTreeSet<u32> = offset.all_tables().map(|table| table.oid).collect();
     let counted = XxHash3_64::oneshot(&Vec::from_iter(oids.into_iter().flat_map(u32::to_le_bytes)));
     if offset.log.begun.is_some() && offset.log.counted.is_some_and(|before| before != counted) {
         let message =

@@ -19,6 +19,8 @@ use crate::fault::PgResult;
 
 /// How many rows of a rewritten table are searched for one that is older than the rewrite.
 const SAMPLE_ROWS: usize = 10_000;
+/// In place of an index, for a column that was added after a change. It is NULL there.
+pub const ABSENT: usize = usize::MAX;
 
 /// A rewrite whose effect is not yet known. Stored in checkpoints.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,6 +61,7 @@ impl Rewrite {
         let obstacle = obstacle.map_or_else(String::new, |obstacle| format!("; {obstacle}"));
         accept(
             settings,
+            table,
             &self.id,
             format!("the rows of table {name} {verb} from those that the job has read: {}{obstacle}", self.cause),
         )
@@ -89,15 +92,18 @@ fn keeps_values(old: (u32, i32), new: (u32, i32), declared: Option<&DataType>) -
 
 /// The index of each of the job's cells among `columns`, which are names and types. Fails if the job can't read them.
 pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i32))]) -> PgResult<Vec<usize>> {
+    // An unknown column may be an added one under an earlier name.
+    let are_known = table.baseline.as_ref().is_some_and(|baseline| columns.iter().all(|(name, _)| baseline.has_column(name)));
     let find = |(cell, wanted): (usize, &Attribute)| match columns.iter().position(|(name, _)| *name == wanted.name) {
         Some(at) if keeps_values(wanted.kind, columns[at].1, settings.declared_type(cell)) => Ok(at),
         Some(_) => Err(changed(table, &format!("has a different type in column '{}'", wanted.name))),
+        None if wanted.is_added && are_known => Ok(ABSENT),
         None => {
             let message = format!("table {} no longer has or publishes column '{}'", table.full_name(), wanted.name);
             let hint = format!(
                 "{NEW_SNAPSHOT}; or, if the column is new, remove it from the job until the job has read the changes from before it was added"
             );
-            Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into())
+            Err(table.fault(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint)))
         }
     };
     let found: Vec<usize> = settings.cells(table).enumerate().map(find).collect::<PgResult<_>>()?;
@@ -245,6 +251,8 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
     let can_read_again = is_upsert && !rewrite.may_change_keys && settings.start != Start::Snapshot;
     let obstacle = if rewrite.has_removed_rows(table).is_some() {
         return Ok(());
+    } else if settings.pauses() {
+        "to compare them would hold up the other tables"
     } else if settings.start != Start::Initial && !can_read_again {
         "the job has no snapshot to compare them with"
     } else if table.checksum.is_none() && !can_read_again {

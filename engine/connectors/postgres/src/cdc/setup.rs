@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connection::Waiting;
 
-use super::offset::{LogOffset, Table, lsn_text, parse_lsn};
+use super::offset::{LogOffset, Table, Visibility, lsn_text, parse_lsn};
 use super::options::{Origin, Settings, Start};
 use crate::catalog::{attributes, find, logs_key, named};
 use crate::connection::{Connection, list, literal, parsed};
@@ -80,10 +80,14 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
             read: None,
             key,
             ranges: Vec::new(),
+            has_unread_keys: false,
+            is_paused: false,
+            is_stale: false,
+            baseline: None,
             definition: None,
             rewrite: None,
             used_partitions: None,
-            checksum: (settings.start == Start::Initial).then_some(0),
+            checksum: (settings.start == Start::Initial && !settings.pauses()).then_some(0),
         };
         table.read = Some(settings.read_names(&table));
 
@@ -103,7 +107,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
 
 fn check_key(connection: &mut Connection, settings: &Settings, table: &Table) -> PgResult<()> {
     let name = table.full_name();
-    if table.key.is_empty() && (settings.start.has_snapshot() || settings.upsert_key.is_some()) {
+    if table.key.is_empty() && !settings.is_keyless_copy() && (settings.start.has_snapshot() || settings.upsert_key.is_some()) {
         let mut deferrable = connection.rows(&format!(
             "SELECT quote_ident(conname), (SELECT string_agg(quote_ident(attname), ', ' ORDER BY place) \
                FROM unnest(conkey) WITH ORDINALITY k(number, place) JOIN pg_attribute ON attrelid = conrelid AND attnum = number) \
@@ -205,6 +209,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
     let has_all_rows = settings.start == Start::Initial && settings.origins.contains(&Origin::Unchanged);
     if is_upsert
         && !has_all_rows
+        && !settings.is_stateless_copy()
         && let Some([column]) =
             find_column(connection, &format!("relreplident <> 'f' AND attlen < 0 AND {is_read} AND {has_toast}"))?
     {
@@ -239,6 +244,17 @@ pub fn await_writers(connection: &mut Connection, waiting: &Waiting, stop: &Stop
 
     waiting.set(None);
     Ok(())
+}
+
+/// Waits until new snapshots see these transactions of the log. A commit is there before it is visible.
+pub fn await_visible(connection: &mut Connection, xids: &[u32], stop: &Stop) -> PgResult<()> {
+    loop {
+        let seen: Visibility = connection.value("SELECT txid_current_snapshot()")?;
+        if xids.iter().all(|xid| seen.sees(*xid)) {
+            return Ok(());
+        }
+        pause(0, stop)?;
+    }
 }
 
 /// The end of the log. The statement's own commit ensures that a stream reaches it on a quiet server, too.

@@ -12,10 +12,12 @@ use super::options::Start;
 use super::setup;
 use crate::catalog::Attribute;
 use crate::connection::{Connection, identifier, list, literal, parsed};
-use crate::fault::{Fault, PgResult};
+use crate::fault::PgResult;
 
 /// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
+/// A copy reads for this long, and then follows the log, so that its other tables and its slot move on.
+const SLICE_TIME: Duration = Duration::from_secs(2);
 /// A delivery wakes the reader of each source, so with many sources it has several batches.
 const READERS_PER_BATCH: usize = 8;
 
@@ -41,29 +43,41 @@ impl Undelivered {
     }
 }
 
-/// Reads what is left of the tables of the capture's current lane.
+/// Reads what is left of the tables of the capture's current lane; for a copy, only the next part of it.
 pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Offset) -> PgResult<()> {
-    let is_unread = |table: &Table| table.ranges.last().is_none_or(|range| range.through.is_some());
     let mut undelivered = Undelivered::default();
     if capture.lane().feed.settings().start == Start::Snapshot {
         // Without the log, reads from several transactions couldn't be made consistent.
-        let unread: Vec<usize> = (0..offset.tables.len()).filter(|at| is_unread(&offset.tables[*at])).collect();
+        let unread: Vec<usize> = (0..offset.tables.len()).filter(|at| offset.tables[*at].is_unread()).collect();
         if !unread.is_empty() {
             let seen = connection.value(&begin_statement(unread.iter().map(|at| &offset.tables[*at]), true))?;
             for at in unread {
-                read_range(capture, connection, offset, at, &seen, &mut undelivered)?;
+                read_range(capture, connection, offset, at, &seen, None, &mut undelivered)?;
             }
             connection.execute("COMMIT")?;
         }
         offset.log.phase = Phase::Log;
     } else {
-        for at in 0..offset.tables.len() {
-            while is_unread(&offset.tables[at]) {
-                let seen = connection.value(&begin_statement([&offset.tables[at]], capture.lane().is_temporary))?;
+        let is_copy = capture.lanes.len() == 1 && capture.lane().feed.members.iter().all(|member| member.copied.is_some());
+        let slice_end = is_copy.then(|| Instant::now() + SLICE_TIME);
+
+        // A small table of a copy doesn't wait for the end of a large one.
+        let mut order = Vec::from_iter(0..offset.tables.len());
+        order.sort_by_key(|at| is_copy && !offset.tables[*at].ranges.is_empty());
+
+        for at in order {
+            while offset.tables[at].is_unread() && slice_end.is_none_or(|end| Instant::now() < end) {
+                let table = &offset.tables[at];
+                let seen = connection.value(&begin_statement([table], capture.lane().is_temporary || table.key.is_empty()))?;
                 offset.log.snapshot_lsn = connection.value("SELECT pg_current_wal_insert_lsn() - '0/0'")?;
-                read_range(capture, connection, offset, at, &seen, &mut undelivered)?;
+                let end = slice_end.unwrap_or_else(|| Instant::now() + TRANSACTION_MAX);
+                read_range(capture, connection, offset, at, &seen, Some(end), &mut undelivered)?;
                 connection.execute("COMMIT")?;
             }
+        }
+
+        for table in &mut offset.tables {
+            table.has_unread_keys = table.is_unread();
         }
         offset.log.phase = Phase::HandOver(setup::reachable_lsn(connection)?);
     }
@@ -87,12 +101,14 @@ pub fn column(attribute: &Attribute) -> String {
     format!("t.{}", identifier(&attribute.name))
 }
 
+/// Begins no chunk after `end`. A table without a key is one chunk.
 fn read_range(
     capture: &mut Capture,
     connection: &mut Connection,
     offset: &mut Offset,
     at: usize,
     seen: &Visibility,
+    end: Option<Instant>,
     undelivered: &mut Undelivered,
 ) -> PgResult<()> {
     let table = offset.tables[at].clone();
@@ -107,7 +123,7 @@ fn read_range(
     columns.truncate(columns.len() - repeated.len());
 
     let columns = list(columns);
-    let began = Instant::now();
+    let chunk_rows = if table.key.is_empty() { u64::MAX } else { settings.chunk_rows };
     let mut last = table.ranges.last().and_then(|range| range.through.clone());
     let mut batch = Batch::new(&settings)?;
     let mut checksum = table.checksum;
@@ -123,11 +139,8 @@ fn read_range(
 
     loop {
         let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
-        connection.send_query(&format!(
-            "SELECT {columns} FROM {} t {behind} ORDER BY {key} LIMIT {}",
-            table.alone(),
-            settings.chunk_rows
-        ))?;
+        let chunk = if table.key.is_empty() { String::new() } else { format!("{behind} ORDER BY {key} LIMIT {chunk_rows}") };
+        connection.send_query(&format!("SELECT {columns} FROM {} t {chunk}", table.alone()))?;
 
         let mut rows = 0_u64;
         let mut bytes = 0;
@@ -140,16 +153,16 @@ fn read_range(
             rows += 1;
             bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
 
-            if rows == settings.chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
+            if rows == chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
                 last = Some(cells.iter().skip(settings.read.len()).map(|cell| cell.unwrap_or_default().to_owned()).collect());
                 deliver(&mut batch, last.clone(), checksum, std::mem::take(&mut bytes))?;
             }
         }
 
-        if rows < settings.chunk_rows {
+        if rows < chunk_rows {
             return deliver(&mut batch, None, checksum, bytes);
         }
-        if began.elapsed() >= TRANSACTION_MAX && settings.start != Start::Snapshot {
+        if end.is_some_and(|end| Instant::now() >= end) {
             return Ok(());
         }
     }
@@ -160,8 +173,8 @@ pub fn typed(table: &Table, key: &[impl AsRef<str>]) -> String {
     list(key.iter().zip(&table.key).map(|(value, attribute)| format!("{}::{}", literal(value.as_ref()), attribute.cast)))
 }
 
-/// The range in which each key lies. Only the server knows the order of its types and collations.
-pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<&str>]) -> PgResult<Vec<&'t KeyRange>> {
+/// The range in which each key lies, unless it is unread. Only the server knows the order of its types and collations.
+pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<&str>]) -> PgResult<Vec<Option<&'t KeyRange>>> {
     let ends = list(table.ranges.iter().filter_map(|range| range.through.as_ref()).map(|end| format!("({})", typed(table, end))));
     let values = list(keys.iter().enumerate().map(|(at, key)| format!("({}, {at})", typed(table, key))));
     let of = |name: &str| list((1..=table.key.len()).map(|number| format!("{name}.column{number}")));
@@ -171,5 +184,5 @@ pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<
         of("e"),
         table.key.len() + 1
     ))?;
-    found.iter().map(|[at]| table.ranges.get(parsed::<usize>(at)?).ok_or_else(Fault::protocol)).collect()
+    found.iter().map(|[at]| Ok(table.ranges.get(parsed::<usize>(at)?))).collect()
 }

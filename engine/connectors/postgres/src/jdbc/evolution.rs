@@ -2,6 +2,7 @@
 //!
 //! Each change is one transaction that follows from the catalog, so any worker or later start may repeat it.
 
+use arrow::datatypes::Field;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::JobRun;
 use tiderace_connect::connect::outbox::Outbox;
@@ -47,7 +48,7 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
         return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
     }
 
-    let columns = schema.fields().iter().map(|field| format!("{} {}", identifier(field.name()), Type::of(field)));
+    let columns = schema.fields().iter().map(|field| format!("{} {}", identifier(field.name()), type_for(settings, field)));
     let key =
         (!key.is_empty()).then(|| format!("PRIMARY KEY ({})", list(key.iter().map(|at| identifier(schema.field(*at).name())))));
     let name = Vec::from_iter(parts.iter().map(|part| identifier(part))).join(".");
@@ -57,6 +58,16 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
     let created = connection.execute(&format!("SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); {create}"));
     created.map_err(|fault| explained(fault, settings, &create))?;
     full_name(connection, table)
+}
+
+/// The type of a new column.
+fn type_for(settings: &Settings, field: &Field) -> String {
+    kept_type(settings, field).map_or_else(|| Type::of(field).to_string(), str::to_owned)
+}
+
+/// See [`CopyOptions::column_types`](tiderace_connect::connect::copy::CopyOptions::column_types).
+fn kept_type<'a>(settings: &'a Settings, field: &Field) -> Option<&'a str> {
+    settings.copy.as_ref()?.column_types.get(field.name()).filter(|_| field.data_type().is_string()).map(String::as_str)
 }
 
 /// Whether the run continues output that the table has got. If the target is new to the volume, [`super::known_table`] decides.
@@ -69,7 +80,10 @@ fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
 }
 
 /// The clauses of the `ALTER TABLE` that the declared columns need. Fails if there is none for one of them.
-pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Settings, table: &str) -> PgResult<Vec<String>> {
+pub fn changes(connection: &mut Connection, settings: &Settings, run: &JobRun, table: &str) -> PgResult<Vec<String>> {
+    let Settings { schema, key, .. } = settings;
+    // The source has converted its own values, and all rows are about to be replaced.
+    let may_convert = settings.copy.is_some() && run.is_resync();
     let stored = connection.rows::<3>(&format!(
         "WITH RECURSIVE types(name, shown, kind, modifier) AS ( \
            SELECT attname, format_type(atttypid, atttypmod), atttypid, atttypmod FROM pg_attribute \
@@ -93,15 +107,20 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
                 let hint = "declare the table's own key; or drop the table, and fill it again with `tiderace resync`";
                 return Err(Diagnostic::new(Code::TableMismatch, message).hint(hint).into());
             }
-            clauses.push(format!("ADD {} {declared}", identifier(wanted)));
+            clauses.push(format!("ADD {} {}", identifier(wanted), type_for(settings, field)));
             continue;
         };
 
         let kind = Type::parse(base);
+        let converted = || format!("ALTER {0} TYPE {1} USING {0}::{1}", identifier(name), type_for(settings, field));
+        let has_left_kept_type =
+            matches!(base.as_str(), "numeric" | "uuid" | "jsonb") && kept_type(settings, field).is_some_and(|kept| kept != base);
         match kind.widened(&declared) {
+            _ if may_convert && has_left_kept_type => clauses.push(converted()),
             Some(wider) if wider == kind => {}
             // A domain would lose its constraints.
             Some(wider) if shown == base => clauses.push(format!("ALTER {} TYPE {wider}", identifier(name))),
+            None if may_convert && shown == base => clauses.push(converted()),
             _ => {
                 let message =
                     format!("column '{name}' of table {table} has type {shown}, which can't be widened to {}", sql_type(field));
@@ -118,14 +137,14 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
 }
 
 /// Applies the [`changes`]. While other sessions use the table, it says so and tries again.
-pub fn alter(connection: &mut Connection, settings: &Settings, table: &str, stop: &Stop) -> PgResult<()> {
+pub fn alter(connection: &mut Connection, settings: &Settings, run: &JobRun, table: &str, stop: &Stop) -> PgResult<()> {
     let lock = format!("BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'; LOCK TABLE {table}");
     let mut failures = 0;
     loop {
-        let mut statement = format!("ALTER TABLE {table} {}", list(changes(connection, settings, table)?));
+        let mut statement = format!("ALTER TABLE {table} {}", list(changes(connection, settings, run, table)?));
         let altered = connection.execute(&lock).and_then(|()| {
             // Another worker may have been first.
-            let clauses = changes(connection, settings, table)?;
+            let clauses = changes(connection, settings, run, table)?;
             if !clauses.is_empty() {
                 statement = format!("ALTER TABLE {table} {}", list(clauses));
                 tracing::info!(sink = settings.name, "{statement}");

@@ -93,7 +93,7 @@ impl Member {
 
     /// Notes this sink's pieces. Returns the group once all its members have theirs; the caller then commits for all.
     pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Result<Option<Vec<Linked>>> {
-        self.held.release();
+        self.held.release_with(pieces);
         self.check_committed()?;
         *self.pending() = Some((version, pieces.to_vec()));
         if self.has_peer(|other| other.pending().as_ref().is_none_or(|(of, _)| *of != version)) {
@@ -151,6 +151,10 @@ impl Member {
         other.job == self.job
             && other.settings.name != self.settings.name
             && other.settings.server.is_same_login(&self.settings.server)
+    }
+
+    pub fn has_parents(&self) -> bool {
+        !self.parents.is_empty()
     }
 
     fn refers_to(&self, other: &Self) -> bool {

@@ -235,8 +235,9 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
     for LoadSet { server, loads, is_ordered } in sets {
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
-        let is_ordered = *is_ordered || loads.iter().any(|load| SinkCapabilities::is_replacement(load.pieces));
-        for Load { ledger, target, refusals, pieces, stamp } in loads {
+        let replaces_by_key = |load: &Load<'_>| SinkCapabilities::is_replacement(load.pieces) && !load.target.key.is_empty();
+        let is_ordered = *is_ordered || loads.iter().any(replaces_by_key);
+        for load @ Load { ledger, target, refusals, pieces, stamp } in loads {
             let Ledger { table, id, .. } = ledger;
             let at = refused.len();
             refused.push(Refused::new(refusals.rule.policy));
@@ -251,9 +252,13 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
                 connection.execute(stamp)?;
             }
 
+            if SinkCapabilities::is_replacement(pieces) && target.key.is_empty() {
+                connection.execute(&format!("DELETE FROM {}", target.table))?;
+            }
+
             if is_ordered {
                 ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
-                if SinkCapabilities::is_replacement(pieces) {
+                if replaces_by_key(load) {
                     stages.delete_other_rows(connection, at, refusals, target)?;
                 }
             } else {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
+use tiderace_connect::connect::copy::CopyOptions;
 use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
@@ -45,6 +46,8 @@ pub struct Settings {
     pub schema: SchemaRef,
     pub key: Vec<usize>,
     evolves_schema: bool,
+    /// Set for a table of a copied database.
+    pub copy: Option<Arc<CopyOptions>>,
     pub delivery: Delivery,
     commit_table: Option<String>,
     refusals: Handling,
@@ -111,6 +114,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
             options.text("sink.commit-table").map(str::to_owned)
         },
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
+        copy: options.copy().cloned(),
         waiting: Waiting::default(),
         unsent: AtomicU64::new(0),
         refusals,
@@ -236,7 +240,7 @@ impl JdbcSink {
             false => full_name(&mut connection, &settings.table)?,
         };
         let read_columns = |connection: &mut Connection| Columns::read(connection, &table, &settings.schema, &settings.key);
-        let is_altered = settings.evolves_schema && !evolution::changes(&mut connection, settings, &table)?.is_empty();
+        let is_altered = settings.evolves_schema && !evolution::changes(&mut connection, settings, run, &table)?.is_empty();
         let columns = (!is_altered).then(|| read_columns(&mut connection)).transpose()?;
         let history = run.write_history().filter(|_| settings.is_fenced());
 
@@ -262,7 +266,7 @@ impl JdbcSink {
             settings.evict(&mut connection, run, &table)?;
             KnownTable::open(&mut connection, &table, run, accepted)?
                 .map_or(Ok(()), |known| known.before_rewrite(&mut connection))?;
-            evolution::alter(&mut connection, settings, &table, &stop)?;
+            evolution::alter(&mut connection, settings, run, &table, &stop)?;
         }
 
         let columns = columns.map_or_else(|| read_columns(&mut connection), Ok)?;
@@ -337,8 +341,9 @@ impl PlannedSink for JdbcSink {
         capabilities.stores_instants = true;
         capabilities.needs_one_publisher = self.settings.delivery.is_exactly_once != Some(false);
         capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
-        capabilities.replaces_rows =
-            !(self.settings.key.is_empty() || capabilities.is_at_least_once || self.settings.delivery.allows_partial_commits);
+        capabilities.replaces_rows = !capabilities.is_at_least_once
+            && (!self.settings.key.is_empty() || self.settings.copy.is_some())
+            && !self.settings.delivery.allows_partial_commits;
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
@@ -477,6 +482,11 @@ impl TwoPhaseCommit for JdbcSink {
     fn holds_back(&self, pieces: &[String]) -> Result<bool> {
         let member = self.member.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
         member.map_or(Ok(false), |member| member.holds_back(pieces))
+    }
+
+    fn has_foreign_keys(&self) -> bool {
+        let member = self.member.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        member.is_some_and(|member| member.has_parents())
     }
 
     fn piece_bytes(&self, pieces: &[String]) -> u64 {

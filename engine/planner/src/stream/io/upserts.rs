@@ -51,6 +51,10 @@ pub(super) fn may_repeat(table: &PlannedTable) -> bool {
 /// Like `key_of`, but includes tables that may deliver duplicate changes, which are harmless when read as upserts.
 pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t PlannedTable) -> Result<Option<&'t [usize]>> {
     let def = &table.def;
+    if def.options.copy().is_some_and(|copy| copy.is_stateless) {
+        return Ok(None);
+    }
+
     // These readers keep state for each row anyway.
     let repeats_by_default = || {
         let was_upserts = builder.changelogs.stored_checks.get(name).is_some_and(|checks| checks.is_upserts);

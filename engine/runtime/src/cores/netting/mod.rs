@@ -56,6 +56,8 @@ struct Change {
 pub struct Netting {
     mode: ChangelogMode,
     keyed: bool,
+    /// A change replaces the earlier ones of its key.
+    keeps_last: bool,
     key_codec: KeyCodec,
     keys: Keys,
     batches: Vec<RecordBatch>,
@@ -107,6 +109,7 @@ impl Netting {
         Ok(Self {
             mode,
             keyed,
+            keeps_last: false,
             key_codec: KeyCodec::new(schema, if keyed { key } else { &all })?,
             keys: Keys::default(),
             batches: Vec::new(),
@@ -127,6 +130,11 @@ impl Netting {
     /// Keeps about `bytes_max` in memory at most, and the rest of an epoch in a file.
     pub fn spill_to(&mut self, path: PathBuf, bytes_max: usize) {
         self.spill = Some(Spill::new(path, bytes_max));
+    }
+
+    /// Takes the rows for upserts and deletes in their order, instead of adding them up.
+    pub fn keep_last_changes(&mut self) {
+        self.keeps_last = true;
     }
 
     /// Enables [`Self::undo_rows`].
@@ -192,6 +200,13 @@ impl Netting {
 
             let slot = &mut slots[slot];
             let weight = batch.weights.get(row);
+            // An old row may have nothing but its key.
+            let weight = if self.keeps_last && weight < 0 { DELETE_BY_KEY } else { weight };
+            if self.keeps_last && slot.head != NONE {
+                self.changes[slot.head as usize] = Change { batch: at, row: row as u32, weight, next: NONE };
+                continue;
+            }
+
             if !self.keyed && slot.head != NONE {
                 // Equal keys are equal rows.
                 let change = &mut self.changes[slot.head as usize];
@@ -588,6 +603,22 @@ mod tests {
             }
             assert_eq!(drain(&mut net, &mut RowAccounts::default()), Ok(expected));
         }
+    }
+
+    #[test]
+    fn the_last_change_of_a_key_may_count_alone() {
+        use RowKind::{Delete, Insert};
+
+        let mut net = Netting::new(&schema(), ChangelogMode::Upsert, &[0]).expect("keys");
+        net.keep_last_changes();
+        let input = [((1, 10), 1), ((2, 20), 1), ((3, 30), -1), ((1, 11), 1), ((2, 20), -1), ((3, 30), 1)];
+        for rows in input.chunks(4) {
+            net.add(batch(rows)).expect("added");
+        }
+        assert_eq!(
+            drain(&mut net, &mut RowAccounts::default()),
+            Ok(vec![(Insert, (1, 11)), (Delete, (2, 20)), (Insert, (3, 30))])
+        );
     }
 
     #[test]

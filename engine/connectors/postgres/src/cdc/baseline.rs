@@ -1,0 +1,70 @@
+//! A copied table's columns when the capture connected.
+//!
+//! The capture stops before the first change that may have other columns. So it has read no value of a later column, and the next
+//! start may add that column without reading the table again.
+
+use serde::{Deserialize, Serialize};
+
+use super::offset::Table;
+use crate::connection::{Connection, list, literal, parsed};
+use crate::fault::PgResult;
+
+/// Stored in checkpoints.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Baseline {
+    /// Its `relfilenode`, which every rewrite changes.
+    file: u32,
+    /// Also counts dropped columns.
+    columns_ever: i16,
+    /// Names, types and their modifiers.
+    columns: Vec<(String, u32, i32)>,
+}
+
+impl Baseline {
+    /// For each of these tables that exists, with its OID.
+    pub fn read(connection: &mut Connection, oids: &[u32]) -> PgResult<Vec<(u32, Self)>> {
+        if oids.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let rows = connection.rows(&format!(
+            "SELECT oid, relfilenode, relnatts, \
+               (SELECT json_agg(json_build_array(attname, atttypid::bigint, atttypmod) ORDER BY attnum) FROM pg_attribute \
+                 WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) \
+             FROM pg_class c WHERE oid IN ({})",
+            list(oids.iter().map(u32::to_string))
+        ))?;
+        let baseline = |[oid, file, columns_ever, columns]: [String; 4]| {
+            let columns = serde_json::from_str(&columns).unwrap_or_default();
+            Ok((parsed(&oid)?, Self { file: parsed(&file)?, columns_ever: parsed(&columns_ever)?, columns }))
+        };
+        rows.into_iter().map(baseline).collect()
+    }
+
+    pub fn has_column(&self, name: &str) -> bool {
+        self.columns.iter().any(|(own, ..)| own == name)
+    }
+
+    pub fn has_columns_of(&self, other: &Self) -> bool {
+        self.columns_ever == other.columns_ever && self.columns == other.columns
+    }
+}
+
+/// Whether the table has gained some of these columns since its baseline, all without a value in its rows, and has read the others.
+pub fn has_gained_null_columns(connection: &mut Connection, table: &Table, columns: &[&str]) -> PgResult<bool> {
+    let gained = Vec::from_iter(columns.iter().filter(|name| table.columns.iter().all(|known| known.name != **name)));
+    // Each partition has its own storage.
+    let Some(baseline) = table.baseline.as_ref().filter(|_| !gained.is_empty() && !table.is_partitioned) else {
+        return Ok(false);
+    };
+
+    let without_values: usize = connection.value(&format!(
+        "SELECT count(*) FROM pg_attribute JOIN pg_class c ON c.oid = attrelid \
+         WHERE attrelid = {} AND relfilenode = {} AND attnum > {} AND NOT atthasmissing AND attname IN ({})",
+        table.oid,
+        baseline.file,
+        baseline.columns_ever,
+        list(gained.iter().map(|name| literal(name)))
+    ))?;
+    Ok(without_values == gained.len())
+}

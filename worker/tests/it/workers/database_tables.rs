@@ -1,0 +1,282 @@
+//! Each table of a copied database is loaded, altered and paused by itself.
+
+use super::databases::{LAKES, Server, has_text, in_lake, sorted};
+use super::{holds, until};
+use crate::commands::{assert_refused, command};
+use crate::savepoints::{Running, Site};
+
+const TO_LAKE: &str = "ice.copy";
+
+fn write_job(site: &Site, statements: &str) {
+    site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {LAKES} {statements}"));
+}
+
+fn start(site: &Site) -> Running {
+    site.start("run job.sql --checkpoint-dir state --cores 2")
+}
+
+/// Waits until `read` gives these rows.
+#[track_caller]
+fn await_rows(job: &mut Running, rows: &[impl AsRef<str>], read: impl Fn() -> Vec<String>) {
+    let expected = sorted(rows.iter().map(|row| row.as_ref().to_owned()).collect());
+    until("the rows", || {
+        assert!(!job.has_exited(), "{}", job.notes());
+        let found = sorted(read());
+        holds(found == expected, (found, &expected, job.notes()))
+    });
+}
+
+/// The rows of a query in the database `copy`, once that has the table.
+fn in_database(target: &Server, table: &str, values: &str) -> Vec<String> {
+    let columns =
+        format!("SELECT 1 FROM information_schema.columns WHERE table_schema IN ('copy', 'public') AND table_name = '{table}'");
+    if target.sql_in("copy", &columns).is_empty() {
+        return vec!["no table".to_owned()];
+    }
+    target.sql_in("copy", &format!("SELECT {values} FROM {table}"))
+}
+
+/// Chunks of one row stand in for a huge table.
+fn other_tables_flow_during_a_load(source: &Server, target: &Server, fill: &str) {
+    let site = Site::new();
+    source.sql(&format!("CREATE TABLE history (id INT PRIMARY KEY, v INT); {fill}; CREATE TABLE orders (id INT PRIMARY KEY)"));
+    let write = |chunk_rows: usize| {
+        let hint = format!("/*+ OPTIONS('scan.incremental.snapshot.chunk.size' = '{chunk_rows}') */");
+        let copy = format!("CREATE DATABASE db.copy AS DATABASE x.shop INCLUDING ALL TABLES {hint};");
+        write_job(&site, &[source.catalog("x"), target.catalog("db"), copy].concat());
+    };
+    write(1);
+
+    let mut job = start(&site);
+    for round in 1..=4 {
+        // Keys that were read, are being read and are unread change, and move between these.
+        source.sql(&format!(
+            "UPDATE history SET v = v + {round} WHERE id % 97 = {round} AND id < 30000; DELETE FROM history WHERE id % 1009 = {round};
+             UPDATE history SET id = -id WHERE id % 1013 = {round} AND id > 0; INSERT INTO orders VALUES ({round})"
+        ));
+        await_rows(&mut job, &[round.to_string()], || in_database(target, "orders", "count(*)"));
+        assert_eq!(in_database(target, "history", "count(*)"), ["0"]);
+        if round == 2 {
+            drop(job);
+            job = start(&site);
+        }
+    }
+
+    drop(job);
+    write(8096);
+    let sums = "count(*), sum(id), sum(v * (id % 89))";
+    await_rows(&mut start(&site), &source.sql(&format!("SELECT {sums} FROM history")), || in_database(target, "history", sums));
+}
+
+#[test]
+fn other_tables_flow_during_a_load_from_mysql() {
+    let Some(mysql) = Server::mysql() else { return };
+    let fill = "SET cte_max_recursion_depth = 1000000;
+        INSERT INTO history WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000) SELECT i, 1 FROM n";
+    other_tables_flow_during_a_load(&mysql, &Server::postgres(), fill);
+}
+
+#[test]
+fn other_tables_flow_during_a_load_from_postgres() {
+    let Some(mysql) = Server::mysql() else { return };
+    other_tables_flow_during_a_load(&Server::postgres(), &mysql, "INSERT INTO history SELECT generate_series(1, 200000), 1");
+}
+
+#[test]
+fn a_nullable_column_reads_nothing_again() {
+    let Some(mysql) = Server::mysql() else { return };
+    for source in [mysql, Server::postgres()] {
+        let site = Site::new();
+        source.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10), (2, 20)");
+        write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+        let rows = || in_lake(&site, "ice/copy/t", "*");
+
+        let mut job = start(&site);
+        await_rows(&mut job, &["1|10", "2|20"], rows);
+        source.sql("UPDATE t SET v = 11 WHERE id = 1; ALTER TABLE t ADD a INT; UPDATE t SET a = 5 WHERE id = 2");
+        await_rows(&mut job, &["1|11|", "2|20|5"], rows);
+        assert!(!job.notes().contains("read again"), "{}", job.notes());
+        job.stop();
+
+        source.sql("INSERT INTO t VALUES (3, 30, 6); ALTER TABLE t ADD b INT; UPDATE t SET b = 7 WHERE id = 1");
+        let mut job = start(&site);
+        await_rows(&mut job, &["1|11||7", "2|20|5|", "3|30|6|"], rows);
+        assert!(!job.notes().contains("read again"), "{}", job.notes());
+
+        // The target still has the values of the dropped column.
+        source.sql("ALTER TABLE t DROP a; INSERT INTO t VALUES (4, 40, 8)");
+        await_rows(&mut job, &["1|11||7", "2|20|5|", "3|30|6|", "4|40||8"], rows);
+        source.sql("ALTER TABLE t ADD a INT");
+        await_rows(&mut job, &["1|11||7", "2|20||", "3|30||", "4|40||8"], rows);
+        job.stop();
+
+        // The log has the values under another name, and the catalog no longer shows the default.
+        source.sql("ALTER TABLE t ADD c INT; UPDATE t SET c = 9 WHERE id = 1; ALTER TABLE t RENAME COLUMN c TO d");
+        let mut job = start(&site);
+        await_rows(&mut job, &["1|9", "2|", "3|", "4|"], || in_lake(&site, "ice/copy/t", "id, d"));
+        source.sql("ALTER TABLE t ADD e INT DEFAULT 3; ALTER TABLE t ALTER e DROP DEFAULT");
+        await_rows(&mut job, &["3"; 4], || in_lake(&site, "ice/copy/t", "e"));
+    }
+}
+
+#[test]
+fn a_column_gets_any_type_with_its_new_rows() {
+    let Some(source) = Server::mysql() else { return };
+    let target = Server::postgres();
+    let site = Site::new();
+    source.sql("CREATE TABLE t (id INT UNSIGNED PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10), (4294967295, 20)");
+    let copies = [("a", TO_LAKE), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
+    write_job(&site, &(target.catalog("db") + &copies.map(|(catalog, to)| source.copy(catalog, to, "ALL TABLES")).concat()));
+
+    let mut job = site.start("run job.sql --checkpoint-dir state --workers 2 --cores 1");
+    for change in [
+        "DO 0",
+        "ALTER TABLE t MODIFY id BIGINT UNSIGNED, MODIFY v VARCHAR(9); INSERT INTO t VALUES (18446744073709551615, 'last')",
+        "DELETE FROM t WHERE id = 1; UPDATE t SET v = 'new'",
+    ] {
+        source.sql(change);
+        let rows = source.sql("SELECT id, v FROM t");
+        await_rows(&mut job, &rows, || in_lake(&site, "ice/copy/t", "id, v"));
+        await_rows(&mut job, &rows, || in_lake(&site, "delta/t", "id, v"));
+        await_rows(&mut job, &rows, || in_database(&target, "t", "id, v"));
+    }
+}
+
+#[test]
+fn postgres_keeps_its_types_and_the_job_no_rows() {
+    let server = Server::postgres();
+    let site = Site::new();
+    server.sql(
+        r#"CREATE TABLE t (id uuid PRIMARY KEY, n numeric, doc jsonb, long text, v text); ALTER TABLE t ALTER long SET STORAGE EXTERNAL;
+           INSERT INTO t SELECT gen_random_uuid(), 1.50 * n, '{"a": 1}', repeat(n::text, 9000), 'q7Xk2' FROM generate_series(1, 4) n"#,
+    );
+    write_job(&site, &(server.catalog("db") + &server.copy("x", "db.copy", "ALL TABLES")));
+
+    let mut job = start(&site);
+    let values = "id, pg_typeof(id), n, pg_typeof(n), doc, pg_typeof(doc), md5(long), v";
+    for change in [
+        "SELECT",
+        // The log omits the long values, and the job finds some of their rows changed or gone.
+        "BEGIN; UPDATE t SET doc = '[]'; UPDATE t SET id = gen_random_uuid() WHERE n < 4; DELETE FROM t WHERE n = 3;
+         UPDATE t SET long = repeat('x', 9000) WHERE n = 6; COMMIT",
+        "ALTER TABLE t ALTER n TYPE text; UPDATE t SET n = 'no number'",
+    ] {
+        server.sql(change);
+        await_rows(&mut job, &server.sql(&format!("SELECT {values} FROM t")), || in_database(&server, "t", values));
+    }
+
+    job.stop();
+    let state = command(&site, &["inspect", "state", "state"]);
+    assert!(state.rows.contains("No operator has state."), "{}", state.rows);
+    assert!(!has_text(&site.path("state"), "q7Xk2"));
+}
+
+#[test]
+fn a_value_that_the_target_lacks_keeps_its_row() {
+    let Some(mysql) = Server::mysql() else { return };
+    let postgres = Server::postgres();
+    mysql.sql(
+        "SET sql_mode = ''; CREATE TABLE a (id INT PRIMARY KEY, d DATE, s TEXT); INSERT INTO a VALUES (1, '1980-00-00', 'x')",
+    );
+    postgres.sql("CREATE TABLE a (id int PRIMARY KEY, d date, s float8); INSERT INTO a VALUES (1, 'infinity', 2)");
+
+    for (source, target, insert, rows) in [
+        (&mysql, &postgres, r"INSERT INTO a VALUES (2, '2027-01-02', 'a\0b')", ["1|none|x", "2|2027-01-02|a\u{FFFD}b"]),
+        (&postgres, &mysql, "INSERT INTO a VALUES (2, '2027-01-02', 'NaN')", ["1|none|2", "2|2027-01-02|none"]),
+    ] {
+        let site = Site::new();
+        write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+        let values = "id, coalesce(CAST(d AS CHAR(10)), 'none'), rtrim(coalesce(CAST(s AS CHAR(9)), 'none'))";
+
+        let mut job = start(&site);
+        await_rows(&mut job, &rows[..1], || in_database(target, "a", values));
+        source.sql(insert);
+        await_rows(&mut job, &rows, || in_database(target, "a", values));
+        assert!(job.notes().contains("column `d` of `x.shop.a` has a value that the target can't hold"), "{}", job.notes());
+    }
+}
+
+#[test]
+fn a_table_that_the_job_may_not_publish_waits_for_its_owner() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql(
+        "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1); ALTER ROLE cdc NOSUPERUSER; GRANT pg_read_all_data TO cdc;
+         CREATE PUBLICATION copy FOR TABLE a WITH (publish_via_partition_root)",
+    );
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["1"], || in_lake(&site, "ice/copy/a", "id"));
+    source.sql("CREATE TABLE b (id int PRIMARY KEY); INSERT INTO b VALUES (5); CREATE TABLE keyless (id int)");
+    let warnings = [r#"`x.shop.b` is not copied: publication "copy" lacks it"#, "`x.shop.keyless` is not copied: it has no key"];
+    until("the warnings", || holds(warnings.iter().all(|warning| job.notes().contains(warning)), job.notes()));
+
+    source.sql("INSERT INTO a VALUES (2); ALTER PUBLICATION copy ADD TABLE b");
+    await_rows(&mut job, &["1", "2"], || in_lake(&site, "ice/copy/a", "id"));
+    await_rows(&mut job, &["5"], || in_lake(&site, "ice/copy/b", "id"));
+}
+
+#[test]
+fn only_changes_that_a_foreign_key_passes_on_cost_a_load() {
+    let Some(source) = Server::mysql() else { return };
+    let site = Site::new();
+    source.sql(
+        "CREATE TABLE users (id INT PRIMARY KEY, v INT); INSERT INTO users VALUES (1, 0), (2, 0), (3, 0);
+         CREATE TABLE posts (id INT PRIMARY KEY, author INT, CONSTRAINT by_user FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE);
+         CREATE TABLE likes (id INT PRIMARY KEY, author INT, FOREIGN KEY (author) REFERENCES users (id) ON UPDATE CASCADE);
+         INSERT INTO posts VALUES (10, 1), (20, 2); INSERT INTO likes VALUES (30, 3)",
+    );
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES EXCLUDING TABLE 'users'"));
+    let posts = || in_lake(&site, "ice/copy/posts", "id");
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["10", "20"], posts);
+    source.sql("UPDATE users SET v = 1; DELETE FROM users WHERE id = 1");
+    await_rows(&mut job, &["20"], posts);
+    assert!(!job.notes().contains("`x.shop.likes` may have been changed"), "{}", job.notes());
+    job.stop();
+
+    // The catalog no longer has the key when the job reads its effect.
+    source.sql("DELETE FROM users WHERE id = 2; ALTER TABLE posts DROP FOREIGN KEY by_user; UPDATE users SET id = 4");
+    let mut job = start(&site);
+    await_rows(&mut job, &[""; 0], posts);
+    await_rows(&mut job, &["30|4"], || in_lake(&site, "ice/copy/likes", "id, author"));
+}
+
+#[test]
+fn a_byte_that_is_not_utf8_stops_nothing() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql_in("copy", "DROP DATABASE shop; CREATE DATABASE shop ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0");
+    source.sql(r"CREATE TABLE t (id int PRIMARY KEY, s text); INSERT INTO t VALUES (1, E'caf\xe9'), (2, 'tea')");
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["1|", "2|tea"], || in_lake(&site, "ice/copy/t", "*"));
+    source.sql(r"INSERT INTO t VALUES (3, E'\xff'), (4, E'caf\xc3\xa9')");
+    await_rows(&mut job, &["1|", "2|tea", "3|", "4|café"], || in_lake(&site, "ice/copy/t", "*"));
+}
+
+#[test]
+fn check_names_all_tables_that_cannot_be_copied() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql(
+        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY); CREATE TABLE keyless (v INT);
+         CREATE UNLOGGED TABLE scratch (id INT PRIMARY KEY)",
+    );
+    let check = || command(&site, &["check", "job.sql", "--connect"]);
+
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+    assert_eq!(command(&site, &["check", "job.sql"]).exit, 0);
+    let refused = check();
+    assert_refused(&refused, "`keyless`: ");
+    assert_refused(&refused, "`scratch`: ");
+
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES EXCLUDING TABLE 'keyless|scratch'"));
+    let accepted = check();
+    assert!(accepted.exit == 0 && accepted.notes.contains("2 sources, 2 sinks"), "{}", accepted.notes);
+    assert_eq!(source.sql("SELECT (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_replication_slots)"), ["0"]);
+    assert!(!site.path("ice").exists());
+}
