@@ -143,7 +143,7 @@ fn a_copied_database_is_compared_with_its_source() {
     let flags = "--checkpoint-dir state --wait 1ms";
     server.run(
         "sql",
-        "CREATE TABLE c (id int); CREATE TABLE d (id int PRIMARY KEY);
+        "CREATE UNLOGGED TABLE c (id int PRIMARY KEY); CREATE TABLE d (id int PRIMARY KEY);
          ALTER TABLE a ALTER id TYPE bigint, ADD more int, ADD twice int GENERATED ALWAYS AS (id * 2) STORED",
     );
 
@@ -154,7 +154,7 @@ fn a_copied_database_is_compared_with_its_source() {
         "column `more` is not copied: the job has not taken it up",
     ];
 
-    let of_c = ["table `pg.tiderace.c` is not copied: it has no primary key"];
+    let of_c = ["table `pg.tiderace.c` is not copied: only logged tables can be captured"];
     assert_eq!(omissions, json!([of_a, [], of_c, ["table `pg.tiderace.d` is not copied: the job has not taken it up"]]));
     assert_eq!(summary(&verify(&site, &format!("b {flags}"), 0)), ["ice.copy.b equal 0 0 0"]);
 
