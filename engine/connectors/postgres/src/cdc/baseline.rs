@@ -16,8 +16,16 @@ pub struct Baseline {
     file: u32,
     /// Also counts dropped columns.
     columns_ever: i16,
-    /// Names, types and their modifiers.
-    columns: Vec<(String, u32, i32)>,
+    columns: Vec<Column>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Column {
+    name: String,
+    /// The type and its modifier.
+    kind: (u32, i32),
+    /// The log may lack it.
+    is_generated: bool,
 }
 
 impl Baseline {
@@ -29,8 +37,9 @@ impl Baseline {
 
         let rows = connection.rows(&format!(
             "SELECT oid, relfilenode, relnatts, \
-               (SELECT json_agg(json_build_array(attname, atttypid::bigint, atttypmod) ORDER BY attnum) FROM pg_attribute \
-                 WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) \
+               (SELECT json_agg(json_build_object('name', attname, 'kind', ARRAY[atttypid::bigint, atttypmod], \
+                   'is_generated', attgenerated <> '') ORDER BY attnum) \
+                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) \
              FROM pg_class c WHERE oid IN ({})",
             list(oids.iter().map(u32::to_string))
         ))?;
@@ -42,7 +51,19 @@ impl Baseline {
     }
 
     pub fn has_column(&self, name: &str) -> bool {
-        self.columns.iter().any(|(own, ..)| own == name)
+        self.columns.iter().any(|column| column.name == name)
+    }
+
+    /// Whether those of the log's columns that it knows are its first ones. Otherwise a name has passed to a later column.
+    pub fn begins_with(&self, logged: &[&str]) -> bool {
+        let stored = Vec::from_iter(self.columns.iter().filter(|column| !column.is_generated).map(|column| column.name.as_str()));
+        stored.starts_with(&Vec::from_iter(logged.iter().copied().filter(|name| stored.contains(name))))
+    }
+
+    /// Whether the table has only gained columns since `earlier`. A dropped one may have left its name to another.
+    fn extends(&self, earlier: &Self) -> bool {
+        let dropped = |of: &Self| i64::from(of.columns_ever) - of.columns.len() as i64;
+        self.file == earlier.file && self.columns.starts_with(&earlier.columns) && dropped(self) == dropped(earlier)
     }
 
     pub fn has_columns_of(&self, other: &Self) -> bool {
@@ -59,12 +80,13 @@ pub fn has_gained_null_columns(connection: &mut Connection, table: &Table, colum
     };
 
     let without_values: usize = connection.value(&format!(
-        "SELECT count(*) FROM pg_attribute JOIN pg_class c ON c.oid = attrelid \
-         WHERE attrelid = {} AND relfilenode = {} AND attnum > {} AND NOT atthasmissing AND attname IN ({})",
+        "SELECT count(*) FROM pg_attribute WHERE attrelid = {} AND attnum > {} AND NOT atthasmissing AND attname IN ({})",
         table.oid,
-        baseline.file,
         baseline.columns_ever,
         list(gained.iter().map(|name| literal(name)))
     ))?;
-    Ok(without_values == gained.len())
+
+    // Read last, so that it also shows a rewrite that has cleared `atthasmissing`.
+    let now = Baseline::read(connection, &[table.oid])?;
+    Ok(without_values == gained.len() && now.iter().any(|(_, now)| now.extends(baseline)))
 }

@@ -92,8 +92,13 @@ fn keeps_values(old: (u32, i32), new: (u32, i32), declared: Option<&DataType>) -
 
 /// The index of each of the job's cells among `columns`, which are names and types. Fails if the job can't read them.
 pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i32))]) -> PgResult<Vec<usize>> {
+    let names = Vec::from_iter(columns.iter().map(|(name, _)| *name));
+    if settings.cells(table).any(|wanted| wanted.is_added) && table.baseline.as_ref().is_some_and(|of| !of.begins_with(&names)) {
+        return Err(changed(table, "has changes from a time when its columns had other names"));
+    }
+
     // An unknown column may be an added one under an earlier name.
-    let are_known = table.baseline.as_ref().is_some_and(|baseline| columns.iter().all(|(name, _)| baseline.has_column(name)));
+    let are_known = table.baseline.as_ref().is_some_and(|baseline| names.iter().all(|name| baseline.has_column(name)));
     let find = |(cell, wanted): (usize, &Attribute)| match columns.iter().position(|(name, _)| *name == wanted.name) {
         Some(at) if keeps_values(wanted.kind, columns[at].1, settings.declared_type(cell)) => Ok(at),
         Some(_) => Err(changed(table, &format!("has a different type in column '{}'", wanted.name))),
