@@ -120,6 +120,57 @@ fn a_nullable_column_reads_nothing_again() {
 }
 
 #[test]
+fn a_new_column_does_not_get_the_values_of_another_with_its_name() {
+    let source = Server::postgres();
+    let site = Site::new();
+    let changes = [
+        ("dropped", "ADD q INT; UPDATE t SET q = 7; ALTER TABLE t DROP q; ALTER TABLE t ADD q INT"),
+        ("renamed", "ADD q INT; UPDATE t SET q = 7; ALTER TABLE t RENAME q TO r; ALTER TABLE t ADD q INT"),
+        ("replaced", "DROP v; ALTER TABLE t ADD v INT, ADD q INT"),
+    ];
+    let of_table = |table: &str, sql: &str| source.sql(&sql.replace(" t ", &format!(" {table} ")));
+    for (table, _) in changes {
+        of_table(table, "CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10)");
+    }
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+
+    let await_tables = || {
+        let mut job = start(&site);
+        for (table, _) in changes {
+            await_rows(&mut job, &of_table(table, "SELECT * FROM t ORDER BY id"), || {
+                in_lake(&site, &format!("ice/copy/{table}"), "*")
+            });
+        }
+        job.stop();
+    };
+    await_tables();
+
+    for (table, change) in changes {
+        of_table(table, &format!("ALTER TABLE t {change}; INSERT INTO t (id) VALUES (2)"));
+    }
+    await_tables();
+}
+
+#[test]
+fn a_target_whose_rows_do_not_fit_the_new_type_is_dropped_and_filled_again() {
+    let Some(mysql) = Server::mysql() else { return };
+    let postgres = Server::postgres();
+    for (source, target) in [(&Server::postgres(), &mysql), (&postgres, &postgres)] {
+        let site = Site::new();
+        source.sql("CREATE TABLE t (id INT PRIMARY KEY, v BIGINT); INSERT INTO t VALUES (1, 86400)");
+        write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+
+        let mut job = start(&site);
+        await_rows(&mut job, &["86400"], || in_database(target, "t", "v"));
+        source.sql("ALTER TABLE t ALTER v TYPE date USING to_timestamp(v) AT TIME ZONE 'UTC'");
+        job.fails_with(&["TR-3305", "drop or rename"]);
+
+        target.sql_in("copy", "DROP TABLE t");
+        await_rows(&mut start(&site), &["1970-01-02"], || in_database(target, "t", "v"));
+    }
+}
+
+#[test]
 fn a_column_gets_any_type_with_its_new_rows() {
     let Some(source) = Server::mysql() else { return };
     let target = Server::postgres();

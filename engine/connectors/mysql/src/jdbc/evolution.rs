@@ -53,7 +53,9 @@ pub fn prepare(connection: &mut Connection, settings: &Settings, run: &JobRun) -
         return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
     }
 
-    execute(connection, settings, &definition(settings)?).map(|()| false)
+    let statement = definition(settings)?;
+    connection.execute(&statement).map_err(|fault| explained(fault, settings, &statement))?;
+    Ok(false)
 }
 
 /// Whether the run continues output that the table has got. If the target is new to the volume, [`super::ledger`] decides.
@@ -128,8 +130,7 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
                 return mismatch(message(), "as it is part of the key, that needs `tiderace resync`");
             }
             Some(wider) => changes.push(Change::Widen(column, wider)),
-            // The source has converted its own values, and all rows are about to be replaced.
-            None if settings.is_copy && run.is_resync() && !is_key => changes.push(Change::Widen(column, declared)),
+            None if may_convert(settings, run) && !is_key => changes.push(Change::Widen(column, declared)),
             None => {
                 let hint = format!(
                     "declare the type that the column has, or alter the column to {declared}; or drop it, and fill the table \
@@ -198,7 +199,19 @@ fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> 
 
     let statement = format!("ALTER TABLE {table} {clauses}");
     tracing::info!(sink = settings.name, "{statement}");
-    execute(connection, settings, &statement)
+    connection.execute(&statement).map_err(|fault| match fault {
+        Fault::Refused(why) if may_convert(settings, run) => {
+            let message = format!("table {table} cannot get the source's new types: {why}");
+            let hint = "drop or rename that table, and start the job again; it then copies all rows";
+            Diagnostic::new(Code::TableMismatch, message).hint(hint).into()
+        }
+        other => explained(other, settings, &statement),
+    })
+}
+
+/// Whether a column may get any type: the source has converted its own values, and all rows are about to be replaced.
+fn may_convert(settings: &Settings, run: &JobRun) -> bool {
+    settings.is_copy && run.is_resync()
 }
 
 /// What follows the type in a column's definition, such as its default. `MODIFY` drops what it doesn't repeat.
@@ -209,12 +222,12 @@ fn attributes(connection: &mut Connection, table: &TableName, column: &Column) -
     Ok(rest.trim_end_matches(',').to_owned())
 }
 
-fn execute(connection: &mut Connection, settings: &Settings, statement: &str) -> Attempt<()> {
-    connection.execute(statement).map_err(|fault| match fault {
+fn explained(fault: Fault, settings: &Settings, statement: &str) -> Fault {
+    match fault {
         Fault::Denied(_) | Fault::Refused(_) => {
             let error = fault.diagnose_sink(&settings.address.server);
             error.hint(format!("remove the cause, or have an administrator run {statement}")).into()
         }
         other => other,
-    })
+    }
 }

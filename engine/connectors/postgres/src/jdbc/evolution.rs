@@ -19,6 +19,9 @@ use crate::server::names;
 const NAME_BYTES_MAX: usize = 63;
 /// All readers of a table queue behind a statement that waits for its lock.
 const LOCK_TIMEOUT: &str = "1 s";
+/// The SQLSTATE of a cast that doesn't exist, and the class of those that fail for a value.
+const CANNOT_COERCE: &str = "42846";
+const DATA_EXCEPTION: &str = "22";
 
 /// The full name of the sink's table, if it exists.
 pub fn find(connection: &mut Connection, table: &str) -> PgResult<Option<String>> {
@@ -79,11 +82,20 @@ fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
     }
 }
 
+/// Whether a column may get any type: the source has converted its own values, and all rows are about to be replaced.
+fn may_convert(settings: &Settings, run: &JobRun) -> bool {
+    settings.copy.is_some() && run.is_resync()
+}
+
+fn cannot_convert(table: &str, statement: &str) -> Diagnostic {
+    Diagnostic::new(Code::TableMismatch, format!("the rows of table {table} don't fit the source's new types: {statement}"))
+        .hint("drop or rename that table, and start the job again; it then copies all rows")
+}
+
 /// The clauses of the `ALTER TABLE` that the declared columns need. Fails if there is none for one of them.
 pub fn changes(connection: &mut Connection, settings: &Settings, run: &JobRun, table: &str) -> PgResult<Vec<String>> {
     let Settings { schema, key, .. } = settings;
-    // The source has converted its own values, and all rows are about to be replaced.
-    let may_convert = settings.copy.is_some() && run.is_resync();
+    let may_convert = may_convert(settings, run);
     let stored = connection.rows::<3>(&format!(
         "WITH RECURSIVE types(name, shown, kind, modifier) AS ( \
            SELECT attname, format_type(atttypid, atttypmod), atttypid, atttypmod FROM pg_attribute \
@@ -155,6 +167,12 @@ pub fn alter(connection: &mut Connection, settings: &Settings, run: &JobRun, tab
 
         match altered {
             Err(Fault::Unavailable(_)) if u64::from(failures) < settings.delivery.retries_max => connection.until(b'Z')?,
+            Err(Fault::Refused { state, .. })
+                if may_convert(settings, run) && (state == CANNOT_COERCE || state.starts_with(DATA_EXCEPTION)) =>
+            {
+                settings.waiting.set(None);
+                return Err(cannot_convert(table, &statement).into());
+            }
             other => {
                 settings.waiting.set(None);
                 return other.map_err(|fault| explained(fault, settings, &statement));
