@@ -252,7 +252,8 @@ fn a_table_that_the_job_may_not_publish_waits_for_its_owner() {
     let source = Server::postgres();
     let site = Site::new();
     source.sql(
-        "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1); ALTER ROLE cdc NOSUPERUSER; GRANT pg_read_all_data TO cdc;
+        "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1); ALTER ROLE cdc NOSUPERUSER;
+         GRANT SELECT ON a TO cdc; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO cdc;
          CREATE PUBLICATION copy FOR TABLE a WITH (publish_via_partition_root)",
     );
     write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
