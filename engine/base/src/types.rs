@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `TIMESTAMP(p)` | `Timestamp(µs)`, without zone |
 //! | `TIMESTAMP_LTZ(p)`, `TIMESTAMPTZ` | `Timestamp(µs, "UTC")` |
-//! | `VARCHAR`, `STRING`, `TEXT`, `CHAR`, `JSON` | `Utf8View`; JSON is marked in the field's metadata |
+//! | `VARCHAR`, `STRING`, `TEXT`, `CHAR`, `JSON`, `UUID` | `Utf8View`; JSON and UUID are marked in the field's metadata |
 //! | `BYTES`, `BYTEA`, `VARBINARY` | `Binary` |
 //!
 //! Everything is kept in µs. The precision `p` of a time is stored in the field's metadata ([`time_digits`]): values of such a
@@ -28,6 +28,9 @@ use crate::error::{Code, Diagnostic, Result};
 pub const TYPE_METADATA: &str = "tiderace.type";
 /// The value of [`TYPE_METADATA`] for JSON.
 pub const JSON: &str = "json";
+/// The value of [`TYPE_METADATA`] for UUID, whose text is in lower case with hyphens.
+#[doc(hidden)]
+pub const UUID: &str = "uuid";
 /// The field metadata key for fractional-second precision.
 pub const PRECISION_METADATA: &str = "tiderace.precision";
 /// The maximum fractional-second precision: times are stored in µs.
@@ -52,6 +55,29 @@ pub fn timestamp_ltz() -> DataType {
 /// A column of that name and type.
 pub fn field(name: &str, sql_type: &SqlType, not_null: bool) -> Result<Field> {
     nested_field(name, sql_type, not_null, 0)
+}
+
+/// Like [`field`], for a column of a table. It may also be a UUID, as the planner checks the values that are read and written.
+#[doc(hidden)]
+pub fn table_field(name: &str, sql_type: &SqlType, not_null: bool) -> Result<Field> {
+    if *sql_type != SqlType::Uuid {
+        return field(name, sql_type, not_null);
+    }
+    Ok(Field::new(name, DataType::Utf8View, !not_null).with_metadata([(TYPE_METADATA.to_owned(), UUID.to_owned())].into()))
+}
+
+/// Whether a field has the type UUID.
+#[doc(hidden)]
+#[must_use]
+pub fn is_uuid(field: &Field) -> bool {
+    field.metadata().get(TYPE_METADATA).is_some_and(|name| name == UUID)
+}
+
+/// Whether a field has the type JSON.
+#[doc(hidden)]
+#[must_use]
+pub fn is_declared_json(field: &Field) -> bool {
+    field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON)
 }
 
 /// The Arrow type of a SQL type.
@@ -191,6 +217,13 @@ fn simple(sql_type: &SqlType) -> Result<DataType> {
             times(sql_type, modifiers.first().map(|p| p.parse().unwrap_or(u64::MAX)))?;
             timestamp_ltz()
         }
+        SqlType::Uuid => {
+            return Err(Diagnostic::new(
+                Code::UnknownType,
+                "UUID can only be the type of a whole column of a table, or of a CAST",
+            )
+            .hint("write STRING here, and CAST the value AS UUID where it is used"));
+        }
         other => return Err(unknown(other)),
     })
 }
@@ -318,6 +351,7 @@ const NAMES: &[&str] = &[
     "MAP",
     "JSON",
     "JSONB",
+    "UUID",
 ];
 
 fn unknown(sql_type: &SqlType) -> Diagnostic {
@@ -333,8 +367,11 @@ fn unknown(sql_type: &SqlType) -> Diagnostic {
 /// A type as SQL writes it, for DESCRIBE and messages. Arrow types that SQL has no word for are shown as Arrow's.
 #[must_use]
 pub fn sql_name(field: &Field) -> String {
-    if field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) {
+    if is_declared_json(field) {
         return "JSON".to_owned();
+    }
+    if is_uuid(field) {
+        return "UUID".to_owned();
     }
 
     let name = data_type_name(field.data_type());

@@ -17,6 +17,8 @@ mod json;
 mod number;
 mod parameters;
 mod placeholder;
+#[doc(hidden)]
+pub mod postgres;
 mod properties;
 mod registry;
 mod rows;

@@ -9,7 +9,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use crate::call::{self, Builtin, Function};
 use crate::properties::{Fails, Properties, ZoneUse};
-use crate::{collection, datetime, json, number, text};
+use crate::{collection, datetime, json, number, postgres, text};
 
 /// A function's entry in `tiderace functions`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +62,7 @@ fn own() -> impl Iterator<Item = &'static Function> {
         datetime::overlaps::FUNCTIONS,
         datetime::fields::FUNCTIONS,
         text::any_pattern::FUNCTIONS,
+        postgres::calls::FUNCTIONS,
     ]
     .into_iter()
     .flatten()
@@ -140,6 +141,11 @@ pub const REWRITTEN: &[(&str, &str, &str)] = &[
         "make_interval([years, months, weeks, days, hours, mins, secs])",
         "An INTERVAL of these fields, which are 0 by default and may be named: make_interval(days => 2).",
     ),
+    ("json_build_array", "json_build_array(value, …)", "A JSON array of the values, as in PostgreSQL. NULL becomes null."),
+    ("json_build_object", "json_build_object(key, value, …)", "A JSON object of the keys and values, as in PostgreSQL."),
+    ("jsonb_build_array", "jsonb_build_array(value, …)", "Like json_build_array, in the spelling of jsonb."),
+    ("jsonb_build_object", "jsonb_build_object(key, value, …)", "Like json_build_object, with sorted keys that don't repeat."),
+    ("to_jsonb", "to_jsonb(value)", "A value as JSON in the spelling of jsonb; NULL for NULL."),
     ("timezone", "timezone(zone, time)", "The same as time AT TIME ZONE zone."),
     (
         "timestampadd",

@@ -480,10 +480,13 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
         }
 
         let (field, source) = match &column.kind {
-            ColumnKind::Physical { data_type, not_null } => (types::field(name, data_type, *not_null), ColumnSource::Physical),
-            ColumnKind::Metadata { data_type, not_null, key, is_virtual } => {
-                (types::field(name, data_type, *not_null), ColumnSource::Metadata { key: key.clone(), is_virtual: *is_virtual })
+            ColumnKind::Physical { data_type, not_null } => {
+                (types::table_field(name, data_type, *not_null), ColumnSource::Physical)
             }
+            ColumnKind::Metadata { data_type, not_null, key, is_virtual } => (
+                types::table_field(name, data_type, *not_null),
+                ColumnSource::Metadata { key: key.clone(), is_virtual: *is_virtual },
+            ),
             ColumnKind::Computed(expr) => (Ok(Field::new(name, DataType::Null, true)), ColumnSource::Computed(expr.clone())),
         };
 

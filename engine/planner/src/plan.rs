@@ -26,10 +26,13 @@ pub use crate::user_functions::rust::{FunctionError, RustFunction, TableRows};
 /// Queries of a server's clients.
 #[doc(hidden)]
 pub mod served {
+    pub use tiderace_functions::postgres;
+
     pub use crate::batch::parameters::parameter_index;
     pub use crate::batch::served::{
         Adapt, CLIENT_TEXT, Dialect, PlannedQuery, QueryPlanner, Resolve, column_name, describe_node, query_error,
     };
+    pub use crate::bind::text_types::{Kind, TextDialect, change_columns, infer};
     pub use crate::optimize::budget::Budget;
     pub use crate::parse::expressions::literals::array_values;
 }

@@ -208,7 +208,23 @@ macro_rules! files {
     };
 }
 
-files!(delta_join, dialects, forms, grouping, join, more, patterns, ranks, retract, select, statistics, time_joins, ttl, window);
+files!(
+    delta_join,
+    dialects,
+    forms,
+    grouping,
+    join,
+    more,
+    patterns,
+    postgres_types,
+    ranks,
+    retract,
+    select,
+    statistics,
+    time_joins,
+    ttl,
+    window
+);
 
 #[test]
 fn every_file_has_a_test() {

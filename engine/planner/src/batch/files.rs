@@ -35,7 +35,7 @@ use crate::normalize::{self, numbers, size};
 use crate::parse::ast::StatementKind;
 use crate::parse::statement::query;
 use crate::parse::table_mark::TableMark;
-use crate::parse::types::{sql_name, time_digits};
+use crate::parse::types::{is_uuid, sql_name, time_digits};
 use crate::parse::{keyword, names, options_hint, shorthand, tokens};
 use crate::stream::join::partial_functions::explain_batch_keys;
 use crate::tree::Walk;
@@ -446,17 +446,17 @@ fn definition(statement: &str) -> Result<TableDef> {
 /// The query that derives all columns of `def` from the connector's columns, or `None` if they are the same.
 fn as_declared(def: &TableDef, key: &str) -> Option<String> {
     let is_computed = |source: &ColumnSource| matches!(source, ColumnSource::Computed(_));
-    let is_cut = |field: &arrow::datatypes::Field| time_digits(field).is_some_and(|digits| digits < 6);
+    let is_cast = |field: &arrow::datatypes::Field| is_uuid(field) || time_digits(field).is_some_and(|digits| digits < 6);
     let is_last = |at: usize| def.columns[at..].iter().all(|column| matches!(column.source, ColumnSource::Metadata { .. }));
     let is_in_order =
         (0..def.columns.len()).all(|at| !matches!(def.columns[at].source, ColumnSource::Metadata { .. }) || is_last(at));
-    if is_in_order && def.columns.iter().all(|column| !is_computed(&column.source) && !is_cut(&column.field)) {
+    if is_in_order && def.columns.iter().all(|column| !is_computed(&column.source) && !is_cast(&column.field)) {
         return None;
     }
 
     let read = def.columns.iter().filter(|column| !is_computed(&column.source)).map(|column| {
         let name = quoted(column.field.name());
-        if is_cut(&column.field) { format!("CAST({name} AS {}) AS {name}", sql_name(&column.field)) } else { name }
+        if is_cast(&column.field) { format!("CAST({name} AS {}) AS {name}", sql_name(&column.field)) } else { name }
     });
     let mut query = format!("SELECT {} FROM {}", read.collect::<Vec<_>>().join(", "), quoted(key));
 

@@ -18,8 +18,8 @@ use crate::bind::choice::arrays::ArrayUses;
 use crate::bind::context::{own_planners, read_as_ours};
 use crate::bind::large::deep_syntax;
 use crate::bind::names::letter_case;
-use crate::bind::unnest;
 use crate::bind::windows::window_call::WindowTvfPlanner;
+use crate::bind::{text_types, unnest};
 use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Result};
 use crate::optimize::passes::{self, Phase};
@@ -95,8 +95,18 @@ pub(crate) fn rewrite_functions(context: &SessionContext, zone: Zone, query: &mu
     with_passes(&context.state(), zone, |passes| passes.rewrite(Phase::Functions, query))
 }
 
-/// The plan of a query, with its names resolved.
+/// The plan of a query, with its names resolved and its documents and UUIDs typed.
 pub(crate) fn logical(
+    runtime: &tokio::runtime::Runtime,
+    context: &SessionContext,
+    zone: Zone,
+    query: Query,
+) -> Result<LogicalPlan, DataFusionError> {
+    text_types::jobs::apply(bound(runtime, context, zone, query)?)
+}
+
+/// The plan of a query, with its names resolved.
+pub(crate) fn bound(
     runtime: &tokio::runtime::Runtime,
     context: &SessionContext,
     zone: Zone,

@@ -29,7 +29,7 @@ use crate::bind::types::long_numbers::IsLong;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::with_rounded_json;
-use crate::normalize::functions::dot_all;
+use crate::normalize::functions::{dot_all, postgres_types};
 use crate::normalize::{any_element, flink};
 use crate::operators::aggregate::AggregateFunction;
 use crate::parse::types;
@@ -154,10 +154,12 @@ impl Session {
         self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner), Arc::new(PatternPlanner)];
     }
 
-    /// Applies `sql.functions` to the calls that the user wrote, decodes BYTEA literals, and expands ANY.
+    /// Applies `sql.functions` to the calls that the user wrote, decodes BYTEA literals, and expands ANY and PostgreSQL's
+    /// documents and UUIDs.
     pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
         let rules = LogicalRules::of(&self.options);
         super::types::text_literals::decode_bytea(syntax, &rules)?;
+        postgres_types::expand(syntax, &|name| self.has_function(name)).map_err(external)?;
 
         let is_flink = self.semantics == Semantics::Flink;
         dot_all::apply(syntax, is_flink, &|| rules.uses(PlanRule::DotMatchesNewline)).map_err(external)?;

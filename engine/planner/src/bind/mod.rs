@@ -17,6 +17,7 @@ pub(crate) mod similar_to;
 pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod table_check;
+pub(crate) mod text_types;
 pub(crate) mod time;
 pub(crate) mod types;
 pub(crate) mod unnest;

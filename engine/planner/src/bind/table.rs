@@ -17,7 +17,7 @@ use super::names::letter_case;
 use super::time::TimeRules;
 use super::time::precision::digits;
 use super::types::json_columns;
-use super::{constants, option_condition, table_check};
+use super::{constants, option_condition, table_check, text_types};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::{Connector, Options, table_options};
 use crate::diagnostics::diagnose;
@@ -176,6 +176,7 @@ impl PlannedTable {
                         .map_err(|e| diagnose(&e, column.span))?;
                     let (_, field) = expr.to_field(physical_schema.as_ref()).map_err(|e| diagnose(&e, column.span))?;
                     let own = Field::new(column.field.name(), field.data_type().clone(), field.is_nullable());
+                    let own = text_types::jobs::computed(own, &written, &named).map_err(|e| diagnose(&e, column.span))?;
                     let field = Arc::new(match digits(&expr, physical_schema.as_ref()) {
                         Some(digits) => with_time_digits(own, digits),
                         None => own,
@@ -306,6 +307,7 @@ pub(crate) fn plan_expr(
         let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: schema.clone() });
         let plan = LogicalPlan::Projection(Projection::try_new(vec![expr.alias("__expr")], Arc::new(input))?);
         let plan = if is_marked { deep_syntax::whole(plan)? } else { plan };
+        let plan = text_types::jobs::apply(plan)?;
         match analyze(plan, session.options(), session.zone())? {
             LogicalPlan::Projection(done) => {
                 let expr = done.expr.into_iter().next().ok_or_else(|| DataFusionError::Internal("no expression".into()))?;

@@ -31,7 +31,7 @@ use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
 use crate::normalize::clauses::grouping;
-use crate::normalize::functions::{aggregate_forms, dot_all, json_paths, synonyms};
+use crate::normalize::functions::{aggregate_forms, dot_all, json_paths, postgres_types, synonyms};
 use crate::normalize::{any_element, expression_names};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
@@ -74,6 +74,7 @@ const PASSES: &[RewriteStep] = {
         Syntax { name: "name_expressions", phase: Functions, scope: Jobs, run: name_expressions },
         Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
         Syntax { name: "decode_bytea", phase: Functions, scope: Batch, run: |query, cx| text_literals::decode_bytea(query, &cx.rules()) },
+        Syntax { name: "expand_postgres_types", phase: Functions, scope: Batch, run: expand_postgres_types },
         Syntax { name: "match_line_ends", phase: Functions, scope: Batch, run: match_line_ends },
         Syntax { name: "split_json_paths", phase: Functions, scope: Batch, run: split_json_paths },
         Syntax { name: "expand_any", phase: Functions, scope: Batch, run: |query, _| any_element::expand(query, &|| true).map_err(external) },
@@ -226,6 +227,10 @@ fn name_expressions(query: &mut Query, _cx: &Context<'_>) -> Result<()> {
 
 fn split_json_paths(query: &mut Query, cx: &Context<'_>) -> Result<()> {
     json_paths::apply(query, &|| cx.rules().uses(PlanRule::JsonValues)).map_err(external)
+}
+
+fn expand_postgres_types(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    postgres_types::expand(query, &|name| cx.is_scalar(name)).map_err(external)
 }
 
 fn match_line_ends(query: &mut Query, cx: &Context<'_>) -> Result<()> {

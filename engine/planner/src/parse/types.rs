@@ -15,7 +15,7 @@ mod tests {
             crate::normalize::parse(&format!("CREATE TABLE t (c {sql}) WITH ('connector' = 'x')"), &Default::default()).unwrap();
         let crate::parse::ast::StatementKind::CreateTable(table) = &script.statements[0].kind else { unreachable!() };
         let crate::parse::ast::ColumnKind::Physical { data_type, not_null } = &table.columns[0].kind else { unreachable!() };
-        field("c", data_type, *not_null)
+        table_field("c", data_type, *not_null)
     }
 
     #[test]
@@ -56,6 +56,7 @@ mod tests {
             ("INTERVAL", "INTERVAL"),
             ("JSON", "JSON"),
             ("JSONB", "JSON"),
+            ("UUID", "UUID"),
             ("INT ARRAY", "?"),
             ("ARRAY<INT>", "ARRAY<INT>"),
             ("INT[]", "ARRAY<INT>"),
@@ -84,7 +85,7 @@ mod tests {
             "DECIMAL(39, 2)",
             "DECIMAL(3, 4)",
             "TIMESTAMP(10)",
-            "UUID",
+            "ARRAY<UUID>",
             "VARCHAR(0)",
             "ROW<a INT, a INT>",
             "TIMESTAMP_LTZ(10)",

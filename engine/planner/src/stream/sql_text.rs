@@ -8,6 +8,7 @@ use arrow::datatypes::{DataType, DecimalType as _, TimeUnit};
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment, Sort};
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, Like, Operator};
+use tiderace_functions::postgres::calls::{CAST_UUID, TRY_CAST_UUID};
 
 use crate::bind::large::stepwise::written_out;
 use crate::functions::{
@@ -179,6 +180,8 @@ fn text(expr: &Expr, names: Names<'_>) -> (String, u8) {
                 Ok((_, field)) => converted(if word == NUMBER_CAST { "CAST" } else { "TRY_CAST" }, inner, &field, names),
                 Err(_) => text(inner, names),
             },
+            (CAST_UUID, [inner]) => (format!("CAST({} AS UUID)", spell(inner, names)), ATOM),
+            (TRY_CAST_UUID, [inner]) => (format!("TRY_CAST({} AS UUID)", spell(inner, names)), ATOM),
             (WRITTEN_TIME, [inner]) => text(inner, names),
             (TIME_TEXT, [inner]) => (format!("CAST({} AS STRING)", spell(inner, names)), ATOM),
             (TIME_CUT, [inner]) => {

@@ -12,7 +12,7 @@ mod syntax;
 mod typing;
 
 use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
+use datafusion::logical_expr::LogicalPlan;
 use pgwire::api::Type;
 use tiderace_views::Dialect;
 
@@ -38,12 +38,6 @@ pub(crate) struct Postgres {
     pub style: Style,
     /// As the client has declared them.
     pub parameters: Vec<Option<Type>>,
-}
-
-impl Postgres {
-    fn call(&self, name: &str, arguments: Vec<Expr>) -> Expr {
-        ScalarUDF::from(function(name, self.style).expect("the name is a constant of this module")).call(arguments)
-    }
 }
 
 impl Dialect for Postgres {

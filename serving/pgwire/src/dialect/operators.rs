@@ -7,7 +7,7 @@ use datafusion::functions_nested::expr_fn::{array_compact, array_has_all, array_
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast};
 use sqlparser::ast::BinaryOperator;
-use tiderace_planner::plan::served::parameter_index;
+use tiderace_planner::plan::served::{TextDialect, parameter_index};
 
 use super::Postgres;
 

@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, Float64Type};
 use datafusion::logical_expr::Volatility;
 use pgwire::api::Type;
 use tiderace_base::error::Code;
+use tiderace_planner::plan::served::postgres::uuid;
 use tiderace_views::CLIENT_TEXT;
 
 use super::function::{Function, Input, check_length};
@@ -113,9 +114,7 @@ fn uuids(input: &Input, _: Style) -> Result<ArrayRef> {
     let texts = input.texts(0)?;
     input.build(|row, out| {
         let Some(text) = cell(&texts, row) else { return Ok(false) };
-        let uuid = uuid::Uuid::parse_str(&text.trim_matches(['{', '}']).replace('-', ""))
-            .map_err(|_| Error::new(Code::InvalidCast, format!("'{text:.80}' is not a valid uuid")))?;
-        out.push_str(uuid.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer()));
+        uuid::canonical(text, out)?;
         Ok(true)
     })
 }

@@ -1,6 +1,5 @@
 //! Writes the values of a column. The type is examined once per batch.
 
-use std::fmt::{Display, LowerExp};
 use std::io::{self, Write};
 use std::ops::Range;
 
@@ -15,6 +14,7 @@ use pgwire::api::Type;
 use tiderace_base::time::Zone;
 use tiderace_connect::format::cells::{self, Cells};
 use tiderace_connect::format::scalar::TimestampStandard;
+use tiderace_planner::plan::served::postgres::output::{write_double, write_real};
 
 use super::time::{self, DAY_US, EPOCH_DAYS, EPOCH_US};
 use super::{numeric, types};
@@ -93,8 +93,8 @@ fn text(array: &ArrayRef, pg_type: &Type, style: Style) -> Writer {
         Type::INT2 => each::<Int16Type>(array, |value, out| write!(out, "{value}")),
         Type::INT4 => each::<Int32Type>(array, |value, out| write!(out, "{value}")),
         Type::INT8 | Type::OID => each::<Int64Type>(array, |value, out| write!(out, "{value}")),
-        Type::FLOAT4 => each::<Float32Type>(array, |value, out| write_float(value, f64::from(1e-4_f32)..1e6, out)),
-        Type::FLOAT8 => each::<Float64Type>(array, |value, out| write_float(value, 1e-4..1e15, out)),
+        Type::FLOAT4 => each::<Float32Type>(array, write_real),
+        Type::FLOAT8 => each::<Float64Type>(array, write_double),
         Type::DATE => each::<Date32Type>(array, time::write_date),
         Type::TIME => each::<Time64MicrosecondType>(array, time::write_time),
         Type::TIMESTAMP => each::<TimestampMicrosecondType>(array, |us, out| time::write_timestamp(us, None, out)),
@@ -205,29 +205,6 @@ fn binary_interval(months: i32, days: i32, us: i64, out: &mut Vec<u8>) -> io::Re
     out.put_i64(us);
     out.put_i32(days);
     out.write_all(&months.to_be_bytes())
-}
-
-/// Magnitudes outside `plain` get an exponent with a sign and at least two digits.
-fn write_float<T: Copy + Into<f64> + Display + LowerExp>(value: T, plain: Range<f64>, out: &mut Vec<u8>) -> io::Result<()> {
-    let wide: f64 = value.into();
-    if wide.is_infinite() {
-        return out.write_all(if wide < 0.0 { b"-Infinity" } else { b"Infinity" });
-    }
-    if wide == 0.0 || wide.is_nan() || plain.contains(&wide.abs()) {
-        return write!(out, "{value}");
-    }
-
-    write!(out, "{value:e}")?;
-    let exponent = out.len() - out.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
-    if out.len() - exponent == 1 {
-        out.insert(exponent, b'0');
-    }
-
-    if wide.abs() > 1.0 {
-        out.insert(exponent, b'+');
-    }
-
-    Ok(())
 }
 
 fn json(array: &ArrayRef) -> Result<Writer> {

@@ -4,74 +4,16 @@ use std::io::{self, Write};
 
 use arrow::compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_time_nanoseconds};
 use arrow::datatypes::IntervalMonthDayNano;
-use chrono::{Datelike, NaiveDate};
+use chrono::NaiveDate;
 use tiderace_base::time::Zone;
+use tiderace_planner::plan::served::postgres::output::SECOND_US;
+pub(super) use tiderace_planner::plan::served::postgres::output::{
+    DAY_US, write_date, write_interval, write_time, write_timestamp,
+};
 
-const SECOND_US: i64 = 1_000_000;
-pub(super) const DAY_US: i64 = 86_400 * SECOND_US;
 /// Binary values count from 2000-01-01, this many days after 1970-01-01.
 pub(super) const EPOCH_DAYS: i32 = 10_957;
 pub(super) const EPOCH_US: i64 = EPOCH_DAYS as i64 * DAY_US;
-
-pub(super) fn write_date(days: i32, out: &mut Vec<u8>) -> io::Result<()> {
-    let era = write_day(days, out)?;
-    out.write_all(era)
-}
-
-/// Returns the era, which follows the time.
-fn write_day(days: i32, out: &mut Vec<u8>) -> io::Result<&'static [u8]> {
-    let date = NaiveDate::from_epoch_days(days).ok_or(io::ErrorKind::InvalidData)?;
-    let (is_common_era, year) = date.year_ce();
-    write!(out, "{year:04}-{:02}-{:02}", date.month(), date.day())?;
-    Ok(if is_common_era { b"" } else { b" BC" })
-}
-
-pub(super) fn write_time(us: i64, out: &mut Vec<u8>) -> io::Result<()> {
-    let seconds = us / SECOND_US;
-    write!(out, "{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)?;
-    if us % SECOND_US != 0 {
-        write!(out, ".{:06}", us % SECOND_US)?;
-        while out.pop_if(|digit| *digit == b'0').is_some() {}
-    }
-    Ok(())
-}
-
-pub(super) fn write_timestamp(us: i64, zone: Option<Zone>, out: &mut Vec<u8>) -> io::Result<()> {
-    let offset_us = zone.map(|zone| zone.ahead_us(us));
-    let clock_us = us.saturating_add(offset_us.unwrap_or(0));
-    let era = write_day(clock_us.div_euclid(DAY_US) as i32, out)?;
-    out.push(b' ');
-    write_time(clock_us.rem_euclid(DAY_US), out)?;
-
-    if let Some(offset_us) = offset_us {
-        out.push(if offset_us < 0 { b'-' } else { b'+' });
-        write_time(offset_us.abs(), out)?;
-        while out.ends_with(b":00") {
-            out.truncate(out.len() - 3);
-        }
-    }
-
-    out.write_all(era)
-}
-
-pub(super) fn write_interval(months: i32, days: i32, us: i64, out: &mut Vec<u8>) -> io::Result<()> {
-    // A positive part after a negative one has a sign.
-    let mut plus = "";
-    for (count, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
-        if count != 0 {
-            write!(out, "{}{count} {unit}{} ", if count > 0 { plus } else { "" }, if count == 1 { "" } else { "s" })?;
-            plus = if count < 0 { "+" } else { "" };
-        }
-    }
-
-    if us == 0 && (months, days) != (0, 0) {
-        out.pop();
-        return Ok(());
-    }
-
-    out.extend(if us < 0 { "-" } else { plus }.bytes());
-    write_time(us.saturating_abs(), out)
-}
 
 /// The local time in microseconds, and the offset if there is one. The time of day is optional.
 pub(super) fn parse_timestamp(text: &str) -> Option<(i64, Option<i64>)> {

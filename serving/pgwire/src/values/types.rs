@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use pgwire::api::Type;
-use tiderace_base::types::{JSON, TYPE_METADATA, time_digits, timestamp, timestamp_ltz};
+use tiderace_base::types::{JSON, TYPE_METADATA, is_uuid, time_digits, timestamp, timestamp_ltz};
 use tiderace_connect::format::columns::is_json;
 
 use crate::error::Result;
@@ -106,6 +106,7 @@ pub(crate) fn of_field(field: &Field) -> Type {
         other => storage(marked) == *other,
     };
     match marked(field).filter(fits).unwrap_or_else(|| of_data_type(field.data_type())) {
+        Type::TEXT if is_uuid(field) => Type::UUID,
         Type::TEXT if is_json(field) || field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) => Type::JSONB,
         other => other,
     }

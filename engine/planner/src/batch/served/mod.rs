@@ -29,7 +29,7 @@ pub use self::column_names::column_name;
 pub use self::dialect::{CLIENT_TEXT, Dialect};
 use super::answer::to_diagnostic;
 use super::files::interruptible;
-use super::state::{logical, optimized, physical, rewrite_functions, runtime, session_state};
+use super::state::{bound, optimized, physical, rewrite_functions, runtime, session_state};
 use super::{parameters, relations, scopes};
 use crate::bind::names::field_names::name_expressions;
 use crate::diagnostics::diagnose;
@@ -152,8 +152,11 @@ impl QueryPlanner {
 
         let parameters = types.iter_mut().map(|known| known.get_or_insert(DataType::Utf8View).clone()).collect();
         let plan = self.logical(&context, query, &types, sql)?;
-        let plan =
-            client_dialect.iter().try_fold(plan, |plan, dialect| dialect.finish(plan)).map_err(|error| query_error(&error))?;
+        let plan = match client_dialect {
+            Some(dialect) => dialect.finish(plan),
+            None => crate::bind::text_types::jobs::with_parameters(plan, |expr| parameters::parameter_index(expr).is_some()),
+        };
+        let plan = plan.map_err(|error| query_error(&error))?;
         let mut postgres_names = column_names::of(&written, plan.schema().fields().len());
         column_names::restore_repeated(&mut postgres_names, &plan, sql);
         Ok(PlannedQuery { plan, parameters, postgres_names })
@@ -206,10 +209,10 @@ impl QueryPlanner {
         expansion::check(&query, context)?;
 
         let schema_of =
-            |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
+            |query: Box<Query>| Some(bound(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
         scopes::rewrite(&mut query, &schema_of, &|name| context.udaf(name).is_ok());
 
-        let plan = logical(&runtime, context, self.zone, query).map_err(failed)?;
+        let plan = bound(&runtime, context, self.zone, query).map_err(failed)?;
         plan_size::check(&plan).map_err(failed)?;
 
         // `SELECT … INTO` and `WITH … INSERT` parse as queries.

@@ -5,6 +5,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
+use tiderace_functions::postgres::calls::{JSON_OF, JSON_OF_DOCUMENTS};
 
 use super::intervals::justified;
 use super::{TimeRules, is_text, zone_of};
@@ -66,6 +67,12 @@ impl TimeRules {
             let mut args = call.args;
             args[0] = list_text(args[0].clone(), self.zone);
             return Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))));
+        }
+
+        if matches!(name, JSON_OF | JSON_OF_DOCUMENTS) && call.args.len() == 1 && !self.zone.is_utc() {
+            let mut call = call;
+            call.args.push(self.zone_argument());
+            return Ok(Transformed::yes(Expr::ScalarFunction(call)));
         }
 
         if matches!(name, "greatest" | "least") {

@@ -22,7 +22,6 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::analyzer::type_coercion::{TypeCoercion, TypeCoercionRewriter};
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
-use super::json_columns::is_declared_json;
 use super::long_numbers::IsLong;
 use super::text_literals;
 use crate::expr::column_at;
@@ -30,6 +29,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::lineage::{Inputs, Property};
 use crate::expr::number_types::{By, Side, arithmetic, averaged, compared, cut, float_of};
 use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, json_text, number_cast};
+use crate::parse::types::is_declared_json;
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, cast};
@@ -11,11 +11,7 @@ use crate::bind::table::has_format_of;
 use crate::connect::Options;
 use crate::format::columns::set_json;
 use crate::functions::json_text;
-use crate::parse::types::{JSON, TYPE_METADATA};
-
-pub(crate) fn is_declared_json(field: &Field) -> bool {
-    field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON)
-}
+use crate::parse::types::{JSON, TYPE_METADATA, is_declared_json};
 
 /// `field` as a table with these `options` stores it; `None` if it is so already.
 pub(crate) fn for_table(field: &FieldRef, options: &Options) -> Option<FieldRef> {

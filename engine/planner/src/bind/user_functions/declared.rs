@@ -42,6 +42,11 @@ pub(super) struct Declared {
     pub signature: Signature,
 }
 
+/// The declared result of a user's function.
+pub(crate) fn result_field(function: &ScalarUDF) -> Option<&FieldRef> {
+    Declared::of(function).map(|declared| &declared.header.result)
+}
+
 impl Declared {
     pub(super) fn of(function: &ScalarUDF) -> Option<&Self> {
         function.inner().downcast_ref()

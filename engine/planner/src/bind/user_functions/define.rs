@@ -38,7 +38,11 @@ const SIZE_MAX: Size = Size { nodes: 5000, depth: 128 };
 const BUILT_IN_TABLES: &str = "cumulate generate_series hop json_object_keys parquet_scan range session table tumble unnest";
 
 /// Built-in functions that jobs of earlier releases may have declared themselves. The planner generates no calls of them.
-const REPLACEABLE: [&str; 4] = ["constant_time_eq", "hmac", "make_interval", "timezone"];
+#[rustfmt::skip]
+const REPLACEABLE: &[&str] = &[
+    "constant_time_eq", "hmac", "json_build_array", "json_build_object", "jsonb_build_array", "jsonb_build_object",
+    "make_interval", "timezone", "to_jsonb",
+];
 
 pub(crate) fn define(session: &mut Session, definition: &FunctionDefinition, provided: &Provided) -> Result<()> {
     if session.functions.admits(&definition.name, definition.if_not_exists, definition.or_replace)? {
@@ -173,6 +177,7 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
     letter_case::resolve_expr(&mut syntax, &header.parameters);
 
     let body = SqlToRel::new(session).sql_to_expr(syntax, &schema, &mut PlannerContext::new()).map_err(located)?;
+    let body = crate::bind::text_types::jobs::expression(body, &schema).map_err(located)?;
     let Size { nodes, depth } = size(&body);
     if nodes > SIZE_MAX.nodes || depth > SIZE_MAX.depth {
         let Size { nodes, depth } = SIZE_MAX;

@@ -11,6 +11,7 @@ use crate::bind::choice::arrays;
 use crate::bind::constants;
 use crate::bind::large::{deep_syntax, wide_select};
 use crate::bind::names::letter_case;
+use crate::bind::text_types;
 use crate::bind::types::json_columns;
 use crate::bind::views::{self, View};
 use crate::diagnostics::trace::Trace;
@@ -144,6 +145,7 @@ impl ScriptPlanner<'_> {
             let located = |error| letter_case::located(&ast, error);
             let plan = deep_syntax::plan(&ast, written).map_err(located)?;
             conditions::check(&plan)?;
+            let plan = text_types::jobs::apply(plan)?;
             trace.step("bind", plan.display_indent());
 
             let analyzed = passes.run(Phase::Analysis, plan.clone()).map_err(located)?;

@@ -28,6 +28,11 @@ fn is_call_of(expr: &Expr, functions: &[&str]) -> bool {
     matches!(expr, Expr::Function(call) if functions.contains(&names::last(&call.name).to_ascii_lowercase().as_str()))
 }
 
+/// Whether `expr` is a call that gives JSON as a STRING.
+pub(super) fn gives_json(expr: &Expr) -> bool {
+    is_call_of(expr, CONSTRUCTORS) || is_call_of(expr, PARSERS) || is_call_of(expr, &["to_json", "json_string"])
+}
+
 /// Marks a value as JSON.
 pub(in crate::normalize) fn as_embedded(json: Expr) -> Expr {
     call("named_struct", json.span(), vec![string(EMBEDDED_JSON), json])

@@ -7,5 +7,6 @@ pub(crate) mod function_forms;
 pub(crate) mod json;
 pub(crate) mod json_paths;
 mod postgres_forms;
+pub(crate) mod postgres_types;
 pub(crate) mod printf;
 pub(crate) mod synonyms;

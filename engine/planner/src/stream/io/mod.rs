@@ -19,4 +19,5 @@ pub(crate) mod row_keys;
 pub(crate) mod sink;
 pub(crate) mod source;
 pub(crate) mod upserts;
+mod uuid_columns;
 pub(crate) mod values;

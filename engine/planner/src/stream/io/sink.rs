@@ -8,7 +8,7 @@ use datafusion::common::{DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::logical_expr::Expr;
 use tiderace_base::key::KeyCodec;
 
-use super::{declared_length, not_null, row_keys};
+use super::{declared_length, not_null, row_keys, uuid_columns};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::bind::types::coercion;
 use crate::catalog::ColumnSource;
@@ -20,7 +20,7 @@ use crate::format::columns::is_json;
 use crate::ids::NodeId;
 use crate::operators::PORT_MAIN;
 use crate::parse::interval;
-use crate::parse::types::{DeclaredLength, data_type_name};
+use crate::parse::types::{DeclaredLength, data_type_name, is_uuid};
 use crate::runtime::graph::{Route, SinkSpec};
 use crate::settings::version::PlanRule;
 use crate::settings::{LengthPolicy, OnError};
@@ -263,6 +263,12 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
             let fitted = declared_length::of_sink(expr.clone(), length, builder.lengths, &name);
             is_identity &= fitted == expr;
             expr = fitted;
+        }
+
+        if is_uuid(field) && !is_uuid(have) {
+            expr = uuid_columns::canonical(expr, &target.name, field.name());
+            is_exact = false;
+            is_identity = false;
         }
 
         if !field.is_nullable() && have.is_nullable() {

@@ -11,7 +11,7 @@ use tiderace_base::record_stamp::RECORD_STAMP;
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::{composite, computed, copies, positions, reload, upserts};
+use super::{composite, computed, copies, positions, reload, upserts, uuid_columns};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::physical;
@@ -26,6 +26,7 @@ use crate::functions::{cuts_times, least_digits, time_cut};
 use crate::operators::RowPolicy;
 use crate::operators::chain::{FusedChain, PLACE_COLUMNS};
 use crate::optimize::usage::{ColumnUsage, TableUsage};
+use crate::parse::types::is_uuid;
 use crate::runtime::graph::SourceSpec;
 use crate::settings::version::PlanRule;
 use crate::settings::{LengthPolicy, OnError};
@@ -222,6 +223,10 @@ impl<'t> Scan<'t> {
         if readers.iter().any(|(column, _)| column != first) || self.planned.computed[*first].is_some() {
             return None;
         }
+        // The source may spell a UUID in another way.
+        if is_uuid(self.planned.schema.field(*first)) {
+            return None;
+        }
         Some((at, readers.iter().flat_map(|(_, values)| values.clone()).collect()))
     }
 
@@ -321,12 +326,15 @@ impl<'t> Scan<'t> {
         let Self { planned, wanted, read, places, .. } = self;
         let span = planned.def.span;
 
-        // Truncate times to their column's declared precision, unless the connector's precision is no higher.
+        // Truncate times to their column's declared precision, unless the connector's precision is no higher. UUIDs get
+        // their usual spelling.
         let finest = source.capabilities().time_digits;
         let by_name: HashMap<&str, &FieldRef> = base.fields().iter().map(|field| (field.name().as_str(), field)).collect();
+        let uuids = uuid_columns::stored(planned);
         let cut = |name: &str| {
             let column = Expr::Column(Column::new_unqualified(name));
             match by_name.get(name) {
+                _ if uuids.contains(name) => uuid_columns::canonical(column, &planned.def.name, name),
                 Some(field) if cuts_times(field) && finest.is_none_or(|finest| finest > least_digits(field)) => {
                     time_cut(column, field)
                 }
@@ -495,7 +503,9 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
 
     // Enforcing a length may change a value before the filter sees it.
     let has_lengths = builder.lengths == LengthPolicy::Error && table.def.columns.iter().any(|column| column.length.is_some());
-    hints.filter = usage.filter.clone().filter(|_| !has_lengths);
+    let uuids = uuid_columns::stored(table);
+    let reads_uuid = |filter: &Expr| filter.column_refs().iter().any(|column| uuids.contains(column.name.as_str()));
+    hints.filter = usage.filter.clone().filter(|filter| !has_lengths && !reads_uuid(filter));
 
     let condition = table.condition.as_ref().map(|(expr, columns)| physical(expr, columns));
     hints.condition = condition.transpose().map_err(|e| diagnose(&e, table.def.span))?;

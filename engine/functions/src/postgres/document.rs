@@ -5,11 +5,10 @@ use std::fmt::{self, Write};
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use tiderace_base::error::Code;
-use tiderace_connect::format::cells::write_json_string;
 
-use crate::dialect::function::check_length;
-use crate::error::{Error, Result};
+use super::{check_length, limit};
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::cells::write_json_string;
 
 /// Each level reads the text below it again.
 const DEPTH_MAX: usize = 100;
@@ -17,7 +16,7 @@ const DEPTH_MAX: usize = 100;
 const DIGITS_MAX: i64 = 131_072;
 
 /// Elements and values are JSON texts.
-pub(super) enum Json<'a> {
+pub enum Json<'a> {
     Null,
     Text(Cow<'a, str>),
     Number(&'a str),
@@ -29,7 +28,7 @@ pub(super) enum Json<'a> {
 
 /// How [`normalize`] writes a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub enum Form {
     Jsonb,
     /// Without trailing zeros, so that equal values have equal texts.
     Unique,
@@ -56,17 +55,17 @@ impl<'a> Visitor<'a> for Members {
     }
 }
 
-fn invalid(error: serde_json::Error) -> Error {
-    Error::new(Code::InvalidCast, format!("invalid JSON: {:.200}", error.to_string()))
+fn invalid(error: serde_json::Error) -> Diagnostic {
+    Diagnostic::new(Code::InvalidCast, format!("invalid JSON: {:.200}", error.to_string()))
 }
 
 /// The value without the spaces around it.
-pub(in crate::dialect) fn validate(text: &str) -> Result<&str> {
+pub fn validate(text: &str) -> Result<&str> {
     serde_json::from_str(text).map(RawValue::get).map_err(invalid)
 }
 
-pub(super) fn deeper(depth: usize) -> Result<usize> {
-    let deep = || Error::limit(format!("JSON is nested more than {DEPTH_MAX} levels deep"), "use a part of it");
+pub fn deeper(depth: usize) -> Result<usize> {
+    let deep = || limit(format!("JSON is nested more than {DEPTH_MAX} levels deep"), "use a part of it");
     Some(depth + 1).filter(|depth| *depth <= DEPTH_MAX).ok_or_else(deep)
 }
 
@@ -109,8 +108,8 @@ impl<'a> Json<'a> {
         }
     }
 
-    pub fn unexpected(&self, expected: &str) -> Error {
-        Error::new(Code::InvalidArgument, format!("expected a JSON {expected}, got {}", self.type_name()))
+    pub fn unexpected(&self, expected: &str) -> Diagnostic {
+        Diagnostic::new(Code::InvalidArgument, format!("expected a JSON {expected}, got {}", self.type_name()))
             .hint("check the value with json_typeof first")
     }
 
@@ -177,13 +176,13 @@ impl<'a> Json<'a> {
     }
 }
 
-pub(super) fn normalize(text: &str, form: Form, depth: usize, out: &mut String) -> Result<()> {
+pub fn normalize(text: &str, form: Form, depth: usize, out: &mut String) -> Result<()> {
     let value = if form == Form::Stripped { Json::read(text) } else { Json::sorted(text) };
     value.write(form, depth, out, &|part, out| normalize(part, form, deeper(depth)?, out))
 }
 
 /// Writes a text that sorts as PostgreSQL sorts `jsonb`: by type, then by size, then by content.
-pub(super) fn sort_key(text: &str, depth: usize, out: &mut String) -> Result<()> {
+pub fn sort_key(text: &str, depth: usize, out: &mut String) -> Result<()> {
     let string = |text: &str, out: &mut String| out.extend(["2", &text.replace('\0', "\0\x01"), "\0\0"]);
     match Json::sorted(text) {
         Json::Array(items) if items.is_empty() && depth == 0 => out.push('0'),
@@ -227,7 +226,7 @@ impl Number {
         let exponent =
             exponent.parse::<i32>().ok().map(i64::from).filter(|exponent| exponent.abs() + text.len() as i64 <= DIGITS_MAX);
         let exponent =
-            exponent.ok_or_else(|| Error::new(Code::Overflow, format!("the JSON number {text:.40} is out of range")))?;
+            exponent.ok_or_else(|| Diagnostic::new(Code::Overflow, format!("the JSON number {text:.40} is out of range")))?;
         let all = [whole, fraction].concat();
 
         let scale = fraction.len() as i64 - exponent;

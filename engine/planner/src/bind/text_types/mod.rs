@@ -2,53 +2,49 @@
 //! and makes comparisons, sorts and groups go by value.
 
 mod expressions;
+pub(crate) mod jobs;
 mod kind;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, Projection};
-use pgwire::api::Type;
-use tiderace_base::types::TYPE_METADATA;
-use tiderace_planner::plan::served::parameter_index;
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, Projection, ScalarUDF};
 
-use self::kind::Kind;
-use super::Postgres;
-use crate::values::types;
+pub use self::kind::Kind;
+use crate::tree::{PlanWalk, Walk};
 
-pub(super) fn apply(dialect: &Postgres, plan: LogicalPlan) -> Result<LogicalPlan> {
-    let (plan, kinds) = Typing { dialect, scopes: Vec::new(), recursive: HashMap::new() }.plan(plan)?;
-    let fields = plan.schema().fields().clone();
-    change_columns(plan, |at, column| {
-        let pg_type = Some(kinds[at].pg_type(fields[at].data_type())).filter(|own| *own != types::of_field(&fields[at]))?;
-        let mark = types::field("", &pg_type).metadata().get(TYPE_METADATA).cloned().unwrap_or_default();
-        Some((column, Some(FieldMetadata::new([(TYPE_METADATA.to_owned(), mark)].into()))))
-    })
+/// What differs between jobs and the clients of a server.
+pub trait TextDialect {
+    /// Calls a function that converts or compares such texts. An underscore before its name selects the form for arrays.
+    fn call(&self, name: &str, arguments: Vec<Expr>) -> Expr;
+
+    /// The kind of a column, or of the type of a cast.
+    fn kind_of(&self, field: &Field) -> Kind;
+
+    /// The kind of a function's result, if the dialect knows the function. `first` is that of its first argument.
+    fn result_of(&self, function: &ScalarUDF, first: Kind) -> Option<Kind>;
+
+    /// The kind of `expr`, if it is a parameter.
+    fn parameter(&self, expr: &Expr) -> Option<Kind>;
+
+    /// The result of `pg_typeof`, if the dialect has it.
+    fn type_name(&self, _kind: Kind, _data_type: &DataType) -> Option<String> {
+        None
+    }
 }
 
-/// The parameters that a typed plan reads as UUIDs, with their types. Drivers that ask for these refuse to send a UUID as text.
-pub(crate) fn uuid_parameters(plan: &LogicalPlan) -> Result<HashMap<usize, Type>> {
-    let mut found = HashMap::new();
-    let mut visit = |expr: &Expr| {
-        if let Expr::ScalarFunction(call) = expr
-            && let (name @ ("uuid_in" | "_uuid_in"), [value]) = (call.name(), &call.args[..])
-            && let Some(index) = parameter_index(if let Expr::Cast(cast) = value { &cast.expr } else { value })
-        {
-            found.insert(index, if name == "uuid_in" { Type::UUID } else { Type::UUID_ARRAY });
-        }
-        Ok(TreeNodeRecursion::Continue)
-    };
-    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut visit)))?;
-    Ok(found)
+/// Rewrites a plan whose types are not coerced yet. Also returns the kinds of its columns.
+pub fn infer(dialect: &dyn TextDialect, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Kind>)> {
+    Typing { dialect, scopes: Vec::new(), recursive: HashMap::new() }.plan(plan)
 }
 
 /// Adds a projection, if `change` has a new value for a column.
-fn change_columns(
+pub fn change_columns(
     plan: LogicalPlan,
     change: impl Fn(usize, Expr) -> Option<(Expr, Option<FieldMetadata>)>,
 ) -> Result<LogicalPlan> {
@@ -66,7 +62,7 @@ fn change_columns(
 }
 
 struct Typing<'a> {
-    dialect: &'a Postgres,
+    dialect: &'a dyn TextDialect,
     /// The inputs of the current node and of the queries around it, the nearest last.
     scopes: Vec<(DFSchemaRef, Vec<Kind>)>,
     /// The kinds of each recursive query's first part, by its name.
@@ -130,14 +126,16 @@ impl Typing<'_> {
             LogicalPlan::Subquery(_) | LogicalPlan::RecursiveQuery(_) => inputs.remove(0),
             LogicalPlan::Unnest(ref unnest) => {
                 let sources = unnest.dependency_indices.iter().zip(unnest.schema.fields());
-                sources.map(|(source, field)| inputs[0][*source].settled().or(Kind::of(field))).collect()
+                sources.map(|(source, field)| inputs[0][*source].settled().or(dialect.kind_of(field))).collect()
             }
             LogicalPlan::TableScan(ref scan)
                 if let Some(kinds) = self.recursive.get(scan.table_name.table()).filter(|kinds| kinds.len() == width) =>
             {
                 kinds.clone()
             }
-            LogicalPlan::TableScan(ref scan) => scan.projected_schema.fields().iter().map(|field| Kind::of(field)).collect(),
+            LogicalPlan::TableScan(_) | LogicalPlan::EmptyRelation(_) => {
+                plan.schema().fields().iter().map(|field| dialect.kind_of(field)).collect()
+            }
             _ => return self.with_expressions(plan),
         };
         Ok((plan, kinds))
@@ -167,7 +165,7 @@ impl Typing<'_> {
         let mut named = HashMap::new();
         let mut count = 0;
 
-        let plan = plan.map_expressions(|expr| {
+        let plan = plan.map_exprs(|expr| {
             let is_compared = compared.iter().any(|range| range.contains(&count));
             count += 1;
 

@@ -1,9 +1,5 @@
 //! PostgreSQL's JSON functions over columns. Both types are text, which for `jsonb` is normalized.
 
-mod convert;
-mod document;
-mod operations;
-
 use std::sync::Arc;
 
 use arrow::array::{
@@ -14,16 +10,19 @@ use arrow::compute::{filter, is_null, nullif};
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::logical_expr::Volatility;
 use pgwire::api::Type;
-use tiderace_base::error::Code;
-use tiderace_connect::format::cells::write_json_string;
+use tiderace_base::error::Diagnostic;
+use tiderace_planner::plan::served::postgres::build::{self, Punctuation};
+use tiderace_planner::plan::served::postgres::convert;
+use tiderace_planner::plan::served::postgres::document::{Form, Json, deeper, normalize, sort_key, validate};
+use tiderace_planner::plan::served::postgres::operations::{self, shown};
 
-pub(super) use self::document::validate;
-use self::document::{Form, Json, deeper, normalize, sort_key};
-use self::operations::shown;
 use super::function::{Function, Input, check_length};
 use super::scalars::cell;
-use crate::error::{Error, Result};
-use crate::values::{Style, types};
+use crate::error::Result;
+use crate::values::{Style, client_text, types};
+
+/// The result for one document.
+type Checked<T> = std::result::Result<T, Diagnostic>;
 
 struct Call<'a> {
     input: &'a Input,
@@ -45,10 +44,10 @@ pub(super) fn function(name: &str, style: Style) -> Option<Function> {
         "json_typeof" => (Type::TEXT, 1..=1, |call| {
             call.map(|_, text, out| validate(text).map(|text| out.push_str(Json::read(text).type_name())))
         }),
-        "json_of" => (Type::JSON, 1..=1, |call| convert::to_json(call.input, 0, false, call.style)),
-        "json_of_documents" => (Type::JSON, 1..=1, |call| convert::to_json(call.input, 0, true, call.style)),
-        "json_build_array" => (Type::JSON, 0..=1000, |call| call.build(["[", ", ", ", ", "]"])),
-        "json_build_object" => (Type::JSON, 0..=1000, |call| call.build(["{", " : ", ", ", "}"])),
+        "json_of" => (Type::JSON, 1..=1, |call| call.to_json(0, false)),
+        "json_of_documents" => (Type::JSON, 1..=1, |call| call.to_json(0, true)),
+        "json_build_array" => (Type::JSON, 0..=1000, |call| call.build(build::ARRAY)),
+        "json_build_object" => (Type::JSON, 0..=1000, |call| call.build(build::OBJECT)),
         "json_build_row" => (Type::JSON, 1..=usize::MAX, rows),
         "json_remove" => (Type::JSON_ARRAY, 3..=3, without_element),
         "json_concatenate" => (Type::JSON, 1..=1, concatenate),
@@ -95,10 +94,21 @@ impl Keys {
 }
 
 impl Call<'_> {
+    /// With `has_documents`, the texts of the argument are JSON already.
+    fn to_json(&self, at: usize, has_documents: bool) -> Result<ArrayRef> {
+        let values = &self.input.arrays[at];
+        let write = convert::writer(values, has_documents, &|plain| Ok(client_text::texts(plain, self.style)?))?;
+        let nulls = values.logical_nulls();
+        self.input.build(|row, out| {
+            write(row, out)?;
+            Ok(nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)))
+        })
+    }
+
     /// An argument as text; a row, a map or an array as JSON.
     fn documents(&self, at: usize) -> Result<StringViewArray> {
         match self.input.arrays[at].data_type().is_nested() {
-            true => Ok(convert::to_json(self.input, at, false, self.style)?.as_string_view().clone()),
+            true => Ok(self.to_json(at, false)?.as_string_view().clone()),
             false => self.input.texts(at),
         }
     }
@@ -111,22 +121,24 @@ impl Call<'_> {
     }
 
     /// A text for each row whose first argument is not NULL.
-    fn map(&self, write: impl Fn(usize, &str, &mut String) -> Result<()>) -> Result<ArrayRef> {
+    fn map(&self, write: impl Fn(usize, &str, &mut String) -> Checked<()>) -> Result<ArrayRef> {
         let texts = self.documents(0)?;
-        self.input.build(|row, out| cell(&texts, row).map_or(Ok(false), |text| write(row, text, out).map(|()| true)))
+        self.input.build(|row, out| Ok(cell(&texts, row).map(|text| write(row, text, out)).transpose()?.is_some()))
     }
 
     /// The first argument, changed, as `jsonb`.
-    fn normalized(&self, change: impl Fn(usize, &str) -> Result<Option<String>>) -> Result<ArrayRef> {
+    fn normalized(&self, change: impl Fn(usize, &str) -> Checked<Option<String>>) -> Result<ArrayRef> {
         let texts = self.documents(0)?;
         self.input.build(|row, out| {
             let changed = cell(&texts, row).map_or(Ok(None), |text| change(row, text))?;
-            changed.map_or(Ok(false), |text| normalize(validate(&text)?, Form::Jsonb, 0, out).map(|()| true))
+            let Some(text) = changed else { return Ok(false) };
+            normalize(validate(&text)?, Form::Jsonb, 0, out)?;
+            Ok(true)
         })
     }
 
     /// The part of the first argument that `find` selects.
-    fn part(&self, find: impl Fn(usize, &str) -> Result<Option<&str>>) -> Result<ArrayRef> {
+    fn part(&self, find: impl Fn(usize, &str) -> Checked<Option<&str>>) -> Result<ArrayRef> {
         let texts = self.documents(0)?;
         self.input.build(|row, out| {
             let found = cell(&texts, row).map_or(Ok(None), |text| find(row, text))?;
@@ -134,31 +146,11 @@ impl Call<'_> {
         })
     }
 
-    /// Writes the arguments, which are JSON, between `open` and `close`. `link` follows the first of each pair.
-    fn build(&self, [open, link, separator, close]: [&str; 4]) -> Result<ArrayRef> {
+    /// An array or object of the arguments, which are JSON.
+    fn build(&self, punctuation: Punctuation) -> Result<ArrayRef> {
         let columns = (0..self.input.arrays.len()).map(|at| self.input.texts(at)).collect::<Result<Vec<_>>>()?;
         self.input.build(|row, out| {
-            out.push_str(open);
-            for (at, texts) in columns.iter().enumerate() {
-                let text = cell(texts, row).unwrap_or("null");
-                let is_key = open == "{" && at.is_multiple_of(2);
-                out.extend((at > 0).then_some(if at.is_multiple_of(2) { separator } else { link }));
-
-                if is_key && (text.starts_with(['n', '[', '{']) || at + 1 == columns.len()) {
-                    return Err(Error::new(
-                        Code::InvalidArgument,
-                        "a JSON object needs plain keys that are not NULL, each with a value",
-                    ));
-                } else if is_key && !text.starts_with('"') {
-                    write_json_string(text, out);
-                } else {
-                    out.push_str(text);
-                }
-
-                check_length(out.len())?;
-            }
-
-            out.push_str(close);
+            build::write_parts(punctuation, columns.iter().map(|texts| cell(texts, row)), out)?;
             Ok(true)
         })
     }
@@ -168,7 +160,7 @@ impl Call<'_> {
 fn rows(call: &Call<'_>) -> Result<ArrayRef> {
     let (pairs, marker) = call.input.arrays.split_at(call.input.arrays.len() - 1);
     let input = &Input { arrays: pairs.to_vec(), fields: Vec::new(), rows: call.input.rows };
-    Ok(nullif(&Call { input, ..*call }.build(["{", ":", ",", "}"])?, &is_null(&marker[0])?)?)
+    Ok(nullif(&Call { input, ..*call }.build(build::ROW)?, &is_null(&marker[0])?)?)
 }
 
 /// `array_remove` by value. Takes an array, the sort keys of its elements, and the key to remove.
@@ -195,10 +187,7 @@ fn without_element(call: &Call<'_>) -> Result<ArrayRef> {
 fn concatenate(Call { input, .. }: &Call<'_>) -> Result<ArrayRef> {
     let lists = types::cast(&input.arrays[0], &types::storage(&Type::TEXT_ARRAY))?;
     input.build(|row, out| {
-        for part in lists.as_list::<i32>().value(row).as_string_view().iter().flatten() {
-            let is_continued = out.pop().is_some();
-            out.extend(if is_continued { [", ", part.get(1..).unwrap_or_default()] } else { ["", part] });
-        }
+        build::concatenate(lists.as_list::<i32>().value(row).as_string_view().iter().flatten(), out);
         Ok(lists.is_valid(row) && !out.is_empty())
     })
 }
@@ -208,7 +197,7 @@ fn lengths(call: &Call<'_>) -> Result<ArrayRef> {
         Json::Array(items) => Ok(items.len() as i32),
         other => Err(other.unexpected("array")),
     };
-    Ok(Arc::new(call.documents(0)?.iter().map(|text| text.map(length).transpose()).collect::<Result<Int32Array>>()?))
+    Ok(Arc::new(call.documents(0)?.iter().map(|text| text.map(length).transpose()).collect::<Checked<Int32Array>>()?))
 }
 
 /// `->`: a number is an index, and a text is a key.
@@ -249,7 +238,7 @@ fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
                 }
                 members.into_iter().map(|(_, value)| value).collect()
             }
-            Some(other) => return Err(other.unexpected(if has_keys { "object" } else { "array" })),
+            Some(other) => return Err(other.unexpected(if has_keys { "object" } else { "array" }).into()),
             None => Vec::new(),
         };
         lengths.push(parts.len());
@@ -270,7 +259,7 @@ fn includes(call: &Call<'_>) -> Result<ArrayRef> {
     let parts = call.documents(1)?;
     let mut total = 0;
     let mut test = |(whole, part)| operations::includes(whole, validate(part)?, 0, &mut total);
-    Ok(Arc::new(wholes.iter().zip(&parts).map(|(a, b)| a.zip(b).map(&mut test).transpose()).collect::<Result<BooleanArray>>()?))
+    Ok(Arc::new(wholes.iter().zip(&parts).map(|(a, b)| a.zip(b).map(&mut test).transpose()).collect::<Checked<BooleanArray>>()?))
 }
 
 fn has_keys(call: &Call<'_>, needs_all: bool) -> Result<ArrayRef> {
@@ -284,7 +273,7 @@ fn has_keys(call: &Call<'_>, needs_all: bool) -> Result<ArrayRef> {
         let mut found = keys.iter().flatten().map(|key| operations::has_key(&value, key));
         Ok(Some(if needs_all { found.all(|found| found) } else { found.any(|found| found) }))
     };
-    Ok(Arc::new((0..texts.len()).map(test).collect::<Result<BooleanArray>>()?))
+    Ok(Arc::new((0..texts.len()).map(test).collect::<Checked<BooleanArray>>()?))
 }
 
 fn merge(call: &Call<'_>) -> Result<ArrayRef> {

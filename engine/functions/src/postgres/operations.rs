@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 
-use tiderace_base::error::Code;
-
 use super::document::{Json, deeper, sort_key};
-use crate::error::{Error, Result};
+use super::limit;
+use crate::error::{Code, Diagnostic, Result};
 
 /// What one call of `@>` may read of a batch, as it cannot be interrupted.
 const COMPARED_BYTES_MAX: usize = 128 << 20;
@@ -13,7 +12,7 @@ const COMPARED_BYTES_MAX: usize = 128 << 20;
 const COMPARISON_BYTES: usize = 32;
 
 /// With `is_text`, a string loses its quotes and `null` is NULL.
-pub(super) fn shown(value: &str, is_text: bool) -> Option<Cow<'_, str>> {
+pub fn shown(value: &str, is_text: bool) -> Option<Cow<'_, str>> {
     match (is_text && value.trim_start().starts_with(['"', 'n'])).then(|| Json::read(value)) {
         Some(Json::Null) => None,
         Some(Json::Text(text)) => Some(text),
@@ -26,7 +25,7 @@ fn is_string(value: &str, expected: &str) -> bool {
 }
 
 /// `?`
-pub(super) fn has_key(value: &Json<'_>, key: &str) -> bool {
+pub fn has_key(value: &Json<'_>, key: &str) -> bool {
     match value {
         Json::Text(text) => text == key,
         Json::Array(items) => items.iter().any(|item| is_string(item, key)),
@@ -35,14 +34,14 @@ pub(super) fn has_key(value: &Json<'_>, key: &str) -> bool {
 }
 
 /// Counts a comparison of this many bytes.
-pub(super) fn charge(total: &mut usize, bytes: usize) -> Result<()> {
+pub fn charge(total: &mut usize, bytes: usize) -> Result<()> {
     *total += bytes + COMPARISON_BYTES;
-    let long = || Error::limit(format!("a JSON operator compares more than {COMPARED_BYTES_MAX} bytes"), "compare smaller parts");
+    let long = || limit(format!("a JSON operator compares more than {COMPARED_BYTES_MAX} bytes"), "compare smaller parts");
     (*total <= COMPARED_BYTES_MAX).then_some(()).ok_or_else(long)
 }
 
 /// `@>`
-pub(super) fn includes(whole: &str, part: &str, depth: usize, total: &mut usize) -> Result<bool> {
+pub fn includes(whole: &str, part: &str, depth: usize, total: &mut usize) -> Result<bool> {
     charge(total, whole.len() + part.len())?;
     let mut is_in = |wholes: &[&str], part: &str| {
         wholes
@@ -74,7 +73,7 @@ pub(super) fn includes(whole: &str, part: &str, depth: usize, total: &mut usize)
 }
 
 /// `||`
-pub(super) fn merge(left: &str, right: &str) -> Result<String> {
+pub fn merge(left: &str, right: &str) -> Result<String> {
     let items = |value, text| if let Json::Array(items) = value { items } else { vec![text] };
     match (Json::read(left), Json::read(right)) {
         (Json::Object(a), Json::Object(b)) => Json::Object([a, b].concat()).text(),
@@ -83,7 +82,7 @@ pub(super) fn merge(left: &str, right: &str) -> Result<String> {
 }
 
 /// `-` with keys.
-pub(super) fn without_keys(document: &str, keys: &[Option<&str>]) -> Result<String> {
+pub fn without_keys(document: &str, keys: &[Option<&str>]) -> Result<String> {
     let mut value = Json::read(document);
     let keys = std::collections::BTreeSet::from_iter(keys.iter().copied());
     match &mut value {
@@ -95,12 +94,13 @@ pub(super) fn without_keys(document: &str, keys: &[Option<&str>]) -> Result<Stri
 }
 
 /// Replaces what `path` leads to by `new`, or removes it. With `may_add`, the last key may be missing.
-pub(super) fn replace(document: &str, path: &[Option<&str>], new: Option<&str>, may_add: bool, depth: usize) -> Result<String> {
+pub fn replace(document: &str, path: &[Option<&str>], new: Option<&str>, may_add: bool, depth: usize) -> Result<String> {
     let Some((key, rest)) = path.split_first() else { return Ok(document.to_owned()) };
     let value = Json::sorted(document);
     let key = key.filter(|key| !matches!(value, Json::Array(_)) || key.parse::<i32>().is_ok());
-    let key =
-        key.ok_or_else(|| Error::new(Code::InvalidArgument, format!("element {} of the path is NULL, or no index", depth + 1)))?;
+    let key = key.ok_or_else(|| {
+        Diagnostic::new(Code::InvalidArgument, format!("element {} of the path is NULL, or no index", depth + 1))
+    })?;
     let found = value.find(key);
     let changed =
         found.filter(|_| !rest.is_empty()).map(|(_, part)| replace(part, rest, new, may_add, deeper(depth)?)).transpose()?;

@@ -4,15 +4,15 @@ use std::mem::take;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
 use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery, TryCast, lit};
-use tiderace_planner::plan::served::parameter_index;
+use tiderace_functions::postgres::PREFIX;
 
 use super::{Kind, Typing, change_columns};
-use crate::dialect::Function;
-use crate::values::types;
+use crate::functions::json_text;
+use crate::tree::Walk;
 
 /// Functions whose result is, or is made of, their first argument.
 const OF_FIRST: &str = "any_value array_agg array_any_value array_compact array_distinct array_element array_reverse \
@@ -24,6 +24,11 @@ fn is_among(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
+/// A job's functions have the names of a client's, after a prefix.
+fn plain_name(name: &str) -> &str {
+    name.strip_prefix(PREFIX).unwrap_or(name)
+}
+
 fn of_first(name: &str, kinds: &[Kind]) -> Kind {
     kinds.first().filter(|_| is_among(OF_FIRST, name)).map_or(Kind::Other, |kind| kind.settled())
 }
@@ -32,7 +37,7 @@ fn compares_operands(expr: &Expr) -> bool {
     match expr {
         Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_) | Expr::InSubquery(_) | Expr::SetComparison(_) => true,
         Expr::AggregateFunction(call) => call.params.distinct || is_among("min max", call.func.name()),
-        Expr::ScalarFunction(call) => is_among("json_of greatest least nullif array_sort", call.name()),
+        Expr::ScalarFunction(call) => is_among("json_of greatest least nullif array_sort", plain_name(call.name())),
         _ => false,
     }
 }
@@ -55,12 +60,10 @@ impl Typing<'_> {
         let operand =
             |operand| self.expr(operand).inspect(|(_, kind)| kinds.push(*kind)).map(|(operand, _)| Transformed::yes(operand));
         let mut expr = expr.map_children(operand)?.data;
-        if let Some(index) = parameter_index(&expr) {
-            let declared = self.dialect.parameters.get(index).and_then(Option::as_ref).map(Kind::of_type);
-            return Ok(match declared.filter(|kind| *kind != Kind::Other) {
-                Some(Kind::Jsonb) => (self.convert(expr, Kind::Unknown, Kind::Jsonb), Kind::Jsonb),
-                kind => (expr, kind.unwrap_or(Kind::Unknown)),
-            });
+        match self.dialect.parameter(&expr) {
+            Some(Kind::Jsonb) => return Ok((self.convert(expr, Kind::Unknown, Kind::Jsonb), Kind::Jsonb)),
+            Some(kind) => return Ok((expr, kind)),
+            None => {}
         }
 
         if compares_operands(&expr) {
@@ -69,14 +72,14 @@ impl Typing<'_> {
 
         let kind = match &mut expr {
             Expr::Column(column) => self.column(column).unwrap_or(Kind::Other),
-            Expr::OuterReferenceColumn(field, column) => self.column(column).unwrap_or(Kind::of(field)),
+            Expr::OuterReferenceColumn(field, column) => self.column(column).unwrap_or(self.dialect.kind_of(field)),
             Expr::Literal(value, _) => Kind::of_literal(value),
             Expr::Alias(_) => kinds[0],
             Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) => {
                 if !field.data_type().is_string() && !self.is_array(value) {
                     **value = self.by_value("json_extract_path_text", take(value), kinds[0]);
                 }
-                Kind::of(field)
+                self.dialect.kind_of(field)
             }
             Expr::BinaryExpr(BinaryExpr { left, op: StringConcat, right }) => {
                 match (kinds[0].min(kinds[1]), kinds[0].max(kinds[1])) {
@@ -166,12 +169,19 @@ impl Typing<'_> {
     fn function(&self, mut call: ScalarFunction, kinds: &[Kind]) -> Result<(Expr, Kind)> {
         let first = kinds.first().copied().unwrap_or(Kind::Other);
         let has_json = kinds.iter().any(|kind| kind.is_json());
-        let kind = match (call.func.name(), &mut call.args[..]) {
-            ("pg_typeof", [value]) if let Some(data_type) = self.type_of(value) => {
-                return Ok((lit(ScalarValue::Utf8View(Some(types::sql_name(&first.pg_type(&data_type), -1)))), Kind::Other));
+        let has_documents = has_json || kinds.contains(&Kind::Declared);
+        let kind = match (plain_name(call.func.name()), &mut call.args[..]) {
+            ("pg_typeof", [value])
+                if let Some(name) = self.type_of(value).and_then(|own| self.dialect.type_name(first, &own)) =>
+            {
+                return Ok((lit(ScalarValue::Utf8View(Some(name))), Kind::Other));
             }
             ("jsonb_in", [value]) if first == Kind::Jsonb && !self.is_array(value) => return Ok((take(value), first)),
-            ("json_of", _) if has_json => return Ok((self.dialect.call("json_of_documents", call.args), Kind::Json)),
+            ("json_of", _) if has_documents => return Ok((self.dialect.call("json_of_documents", call.args), Kind::Json)),
+            // The result of a job's `->`.
+            ("json_of", [value]) if matches!(self.type_of(value), Some(DataType::Union(..))) => {
+                return Ok((self.dialect.call("json_of_documents", vec![json_text(take(value).unalias())]), Kind::Json));
+            }
             ("nullif", [value, other]) if has_json => {
                 let result = Box::new(value.clone());
                 self.compare([&mut *value, &mut *other], kinds);
@@ -189,7 +199,7 @@ impl Typing<'_> {
                 return Ok((self.dialect.call("json_remove", [take(array)].into_iter().chain(keys).collect()), first.settled()));
             }
             ("array_remove", _) => first.settled(),
-            ("struct" | "named_struct", _) if has_json || kinds.contains(&Kind::Row) => Kind::Row,
+            ("struct" | "named_struct", _) if has_documents || kinds.contains(&Kind::Row) => Kind::Row,
             ("array_has" | "array_has_all" | "array_has_any" | "array_position", [array, other, ..]) => {
                 self.compare([array, other], &kinds[..2])
             }
@@ -204,13 +214,13 @@ impl Typing<'_> {
             ("get_field", _) => {
                 let expr = Expr::ScalarFunction(call);
                 let field = self.scopes.iter().rev().find_map(|(schema, _)| expr.to_field(schema).ok());
-                return Ok((expr, field.map_or(Kind::Other, |(_, field)| Kind::of(&field))));
+                return Ok((expr, field.map_or(Kind::Other, |(_, field)| self.dialect.kind_of(&field))));
             }
             ("make_array", all) => self.unify(all, kinds),
             (name, all) if is_among(OF_ANY, name) || matches!(name, "nullif" | "greatest" | "least") => {
                 self.unify(all, kinds).settled()
             }
-            (name, _) => match call.func.inner().downcast_ref::<Function>() {
+            (name, _) => match self.dialect.result_of(&call.func, first) {
                 Some(_) if is_among(OF_FIRST, name) => {
                     if matches!(first, Kind::Stored | Kind::Jsonb) {
                         first
@@ -218,7 +228,7 @@ impl Typing<'_> {
                         Kind::Json
                     }
                 }
-                Some(own) => Kind::of(own.result()),
+                Some(kind) => kind,
                 None => of_first(name, kinds),
             },
         };

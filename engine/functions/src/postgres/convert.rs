@@ -2,31 +2,26 @@
 
 use std::ops::Range;
 
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, StringViewArray};
 use arrow::datatypes::{DataType, Field};
-use pgwire::api::Type;
-use tiderace_connect::format::cells::{write_document, write_json_string};
 
-use crate::dialect::function::{Input, check_length};
-use crate::error::{Error, Result};
-use crate::values::{Style, client_text, types};
+use super::check_length;
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::cells::{write_document, write_json_string};
+use crate::format::columns::is_json;
+use crate::types::is_declared_json;
 
-type Writer = Box<dyn Fn(usize, &mut String) -> Result<()>>;
+/// Appends the value of a row.
+pub type Writer = Box<dyn Fn(usize, &mut String) -> Result<()>>;
 
-/// With `has_documents`, the texts of the argument are JSON already.
-pub(super) fn to_json(input: &Input, at: usize, has_documents: bool, style: Style) -> Result<ArrayRef> {
-    let write = writer(&input.arrays[at], has_documents, style)?;
-    let nulls = input.arrays[at].logical_nulls();
-    input.build(|row, out| write(row, out).map(|()| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row))))
-}
+/// Gives the usual output of plain values.
+pub type Output<'a> = &'a dyn Fn(&ArrayRef) -> Result<StringViewArray>;
 
-fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer> {
+/// With `has_documents`, the texts of `array` are JSON already.
+pub fn writer(array: &ArrayRef, has_documents: bool, output: Output<'_>) -> Result<Writer> {
     let inner = |field: &Field, array| {
-        writer(
-            array,
-            has_documents || field.data_type().is_string() && matches!(types::of_field(field), Type::JSON | Type::JSONB),
-            style,
-        )
+        let is_document = field.data_type().is_string() && (is_json(field) || is_declared_json(field));
+        writer(array, has_documents || is_document, output)
     };
 
     let range = |offsets: &[i32], row: usize| offsets[row] as usize..offsets[row + 1] as usize;
@@ -47,15 +42,19 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
         DataType::Map(..) => {
             let map = array.as_map();
             let offsets = map.offsets().clone();
-            let keys = client_text::texts(map.keys(), style)?;
+            let keys = output(map.keys())?;
             let value = inner(map.entries_fields().1, map.values())?;
             Box::new(move |row, out| {
                 sequence(['{', '}'], range(&offsets, row), out, &|at, out| member(keys.value(at), &value, at, out))
             })
         }
-        other if other.is_nested() => return Err(Error::unsupported("this type in a JSON function").hint("cast it to text")),
+        other if other.is_nested() => {
+            return Err(
+                Diagnostic::new(Code::Unsupported, "this type in a JSON function is not supported").hint("cast it to text")
+            );
+        }
         other => {
-            let texts = client_text::texts(array, style)?;
+            let texts = output(array)?;
             let write = if has_documents { write_document } else { scalar(other) };
             Box::new(move |row, out| {
                 write(texts.value(row), out);
