@@ -48,10 +48,14 @@ pub use crate::traits::copy;
 #[doc(hidden)]
 pub use crate::traits::exactly_once;
 #[doc(hidden)]
+pub use crate::traits::gtid;
+#[doc(hidden)]
 pub use crate::traits::hints::ScanHints;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 #[doc(hidden)]
 pub use crate::traits::known_target::{ACCEPT_LOSS, KnownTarget, TargetIdentity};
+#[doc(hidden)]
+pub use crate::traits::log_progress;
 #[doc(hidden)]
 pub use crate::traits::offline;
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! Runs a [`graph::Graph`] as a [`Job`], in this process alone or as one [`Worker`] of several.
 
+#[doc(hidden)]
+pub use tiderace_connect::connect::{gtid, log_progress};
 pub use tiderace_protocol as protocol;
 pub use tiderace_protocol::{Outcome, StopReason};
 

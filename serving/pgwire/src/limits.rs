@@ -23,6 +23,8 @@ pub(crate) const TERM_TOKENS_MAX: usize = 250;
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a read waits for the writes of `tiderace.after`.
 pub(crate) const WRITE_WAIT: Duration = Duration::from_secs(25);
+/// The value of `tiderace.after`. A set of GTIDs grows with each server that has been the primary.
+pub(crate) const AFTER_BYTES_MAX: usize = 16 << 10;
 /// How long a transaction or a cursor may keep a version of the views in memory.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may accept no bytes of its result.

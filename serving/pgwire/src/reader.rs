@@ -153,14 +153,15 @@ impl Reader {
     async fn fresh_snapshot(&self) -> Result<Snapshot> {
         let settings = &self.catalog.settings;
         let views = &self.catalog.run.views;
+        let writes = settings.writes();
         let late = |_| {
-            Error::new(
-                Code::QueryCanceled,
-                format!("the views still lack the write of tiderace.after after {} seconds", WRITE_WAIT.as_secs()),
+            let why = views.missing(settings.read(), &writes).map(|why| format!(": {why}")).unwrap_or_default();
+            let message = format!("the views still lack the write of tiderace.after after {} seconds{why}", WRITE_WAIT.as_secs());
+            Error::new(Code::QueryCanceled, message).hint(
+                "the job is behind or stopped, or the token is of another job or server; try again, or RESET tiderace.after",
             )
-            .hint("the job is behind or stopped, or the token is another job's; try again, or RESET tiderace.after")
         };
-        Ok(timeout(WRITE_WAIT, views.snapshot_after(settings.read(), &settings.writes())).await.map_err(late)??)
+        Ok(timeout(WRITE_WAIT, views.snapshot_including(settings.read(), &writes)).await.map_err(late)??)
     }
 
     /// Fails, perhaps with a reason, if the query is for the planner.

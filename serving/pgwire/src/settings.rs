@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tiderace_base::error::Code;
 use tiderace_base::time::Zone;
-use tiderace_views::{Read, WriteToken};
+use tiderace_views::{AwaitedWrite, Read};
 
 use crate::error::{Error, Result};
-use crate::limits::{NAME_BYTES_MAX, SNAPSHOT_TIMEOUT, STATEMENT_TIMEOUT};
+use crate::limits::{AFTER_BYTES_MAX, NAME_BYTES_MAX, SNAPSHOT_TIMEOUT, STATEMENT_TIMEOUT};
 use crate::values::Style;
 
 /// Clients choose their catalog queries by it.
@@ -126,8 +126,9 @@ impl Settings {
 
     pub fn set(&mut self, name: &str, value: &str, is_local: bool) -> Result<()> {
         let (name, default, values) = definition(name)?;
-        if value.len() > NAME_BYTES_MAX {
-            return Err(Error::limit(format!("the value of {name} is longer than {NAME_BYTES_MAX} bytes"), "shorten it"));
+        let bytes_max = if matches!(values, Values::WriteTokens) { AFTER_BYTES_MAX } else { NAME_BYTES_MAX };
+        if value.len() > bytes_max {
+            return Err(Error::limit(format!("the value of {name} is longer than {bytes_max} bytes"), "shorten it"));
         }
 
         let value = values.check(default, value).map_err(|allowed| {
@@ -163,8 +164,8 @@ impl Settings {
     }
 
     /// The writes that reads wait for.
-    pub fn writes(&self) -> Vec<WriteToken> {
-        self.get("tiderace.after").split(',').filter_map(WriteToken::parse).collect()
+    pub fn writes(&self) -> Vec<AwaitedWrite> {
+        AwaitedWrite::parse_list(self.get("tiderace.after")).unwrap_or_default()
     }
 
     pub fn is_repeatable(&self) -> bool {
@@ -195,10 +196,10 @@ impl Values {
                 duration if duration.subsec_millis() == 0 => Ok(format!("{}s", duration.as_secs())),
                 duration => Ok(format!("{}ms", duration.as_millis())),
             },
-            Self::WriteTokens if value.split_terminator(',').all(|token| WriteToken::parse(token).is_some()) => {
-                Ok(value.to_owned())
-            }
-            Self::WriteTokens => Err("the header Tiderace-Token of a webhook's response, or several with commas".to_owned()),
+            Self::WriteTokens if AwaitedWrite::parse_list(value).is_some() => Ok(value.to_owned()),
+            Self::WriteTokens => Err("the header Tiderace-Token of a webhook's response, an LSN such as '0/16B3748', \
+                 MySQL's @@gtid_executed, or several with commas"
+                .to_owned()),
             Self::Zone => Ok(zone_name(parse_zone(value).ok_or("a name such as 'UTC' or 'Europe/Berlin'")?)),
             Self::SearchPath if value.split([',', ' ', '"']).any(|schema| schema == "public") => Ok(default.to_owned()),
             // Such a client writes the schema of each view.

@@ -7,6 +7,7 @@
 //! Readers never touch a core. The crate knows no protocol and no roles; see `docs/design/serving.md`.
 #![doc(hidden)]
 
+mod captures;
 mod options;
 mod query;
 mod replica;
@@ -19,7 +20,7 @@ pub use options::Options;
 pub use query::{Explain, Rows, Scope, Statement};
 pub use replica::{Followed, Follower, ReplicaStream};
 pub use status::{ViewInfo, ViewState, ViewStatus};
-pub use store::{Read, Snapshot, WriteToken};
+pub use store::{AwaitedWrite, Read, Snapshot, WriteToken};
 pub use subscription::{Change, Delivered, Start, Subscription};
 pub use tiderace_planner::plan::served::{CLIENT_TEXT, Dialect};
 pub use views::Views;

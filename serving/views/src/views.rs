@@ -14,7 +14,8 @@ use crate::query::Executor;
 use crate::store::space::Space;
 use crate::store::{Store, Writer};
 use crate::{
-    Delivered, Options, Read, ReplicaStream, Scope, Snapshot, Start, Statement, Subscription, ViewInfo, ViewStatus, WriteToken,
+    AwaitedWrite, Delivered, Options, Read, ReplicaStream, Scope, Snapshot, Start, Statement, Subscription, ViewInfo, ViewStatus,
+    WriteToken, captures,
 };
 
 /// The served views of one run of a job. The last version stays readable after the run. Cheap to clone.
@@ -35,6 +36,7 @@ impl Views {
         });
 
         let views = Self::new(infos.collect(), plan.settings.zone, Space::new(options))?;
+        captures::listen(&plan.graph, &views.store);
         let store = views.store.clone();
         let (feed, reader) = ViewFeed::new(store.copied().map(|view| store.infos[view].name.clone()).collect());
         let thread = std::thread::Builder::new().name("views".to_owned()).spawn(move || {
@@ -100,7 +102,18 @@ impl Views {
 
     /// Pins a version that includes these writes. It waits for them without a limit.
     pub async fn snapshot_after(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
+        self.snapshot_including(read, &Vec::from_iter(writes.iter().copied().map(AwaitedWrite::Request))).await
+    }
+
+    /// Like [`Self::snapshot_after`], for writes of any kind. Fails if no view reads such a database.
+    pub async fn snapshot_including(&self, read: Read, writes: &[AwaitedWrite]) -> Result<Snapshot> {
         self.store.snapshot(read, writes).await
+    }
+
+    /// Says why the current version doesn't include these writes.
+    #[must_use]
+    pub fn missing(&self, read: Read, writes: &[AwaitedWrite]) -> Option<String> {
+        self.store.published.borrow().timeline(read).writes.missing(writes).ok()?
     }
 
     /// Returns a function that is told an origin, a number and an epoch, once the origin's writes before that number are in that

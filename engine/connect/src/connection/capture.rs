@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::monitor::TICK;
+use crate::connect::log_progress::LogReporter;
 use crate::connect::{JobRun, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::SplitId;
@@ -17,6 +18,8 @@ pub const ROWS: SplitId = SplitId(0);
 const SNAPSHOT: SplitId = SplitId(1);
 /// Deliveries between the capture's thread and a reader. Each of the two holds one more.
 pub const DELIVERIES_MAX: usize = 1;
+/// How long a poll waits while a position is yet to be reported, which happens only between polls.
+const REPORT_WAIT: Duration = Duration::from_millis(2);
 
 /// A table's rows of whole transactions, and its position after them.
 #[derive(Debug)]
@@ -54,6 +57,7 @@ pub struct CaptureReader<T> {
     split_names: [String; 2],
     is_started: bool,
     holds_watermark: bool,
+    reporter: Option<LogReporter>,
 }
 
 impl<T> CaptureReader<T> {
@@ -69,6 +73,7 @@ impl<T> CaptureReader<T> {
             split_names: ["the snapshot", "the log"].map(str::to_owned),
             is_started: false,
             holds_watermark: true,
+            reporter: None,
         }
     }
 
@@ -103,8 +108,16 @@ impl<T> CaptureReader<T> {
         Self { split_names: [snapshot, rows], ..self }
     }
 
+    /// With a reporter, reads can wait for the table's position.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting(self, reporter: Option<LogReporter>) -> Self {
+        Self { reporter, ..self }
+    }
+
     fn receive(&mut self) -> Result<Delivery, RecvTimeoutError> {
-        let mut received = self.deliveries.recv_timeout(self.wait);
+        let wait = if self.reporter.as_ref().is_some_and(LogReporter::has_untaken) { REPORT_WAIT } else { self.wait };
+        let mut received = self.deliveries.recv_timeout(wait);
         if let Some(run) = self.awaits_start.take() {
             while matches!(received, Err(RecvTimeoutError::Timeout)) && !run.is_stopped() && !run.is_aborted() {
                 received = self.deliveries.recv_timeout(TICK);
@@ -120,8 +133,9 @@ impl<T> CaptureReader<T> {
     }
 }
 
-impl<T: CaptureThread> SourceReader for CaptureReader<T> {
-    fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+impl<T: CaptureThread> CaptureReader<T> {
+    /// If there is a reporter, `moved` gets the delivery's entries.
+    fn take_delivery(&mut self, out: &mut Vec<SourceEvent>, moved: &mut Vec<(u64, Value)>) -> Result<SourcePoll> {
         let before = out.len();
         if !std::mem::replace(&mut self.is_started, true) {
             let failed = |error| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {error}"));
@@ -139,6 +153,9 @@ impl<T: CaptureThread> SourceReader for CaptureReader<T> {
                 out.extend(rows.into_iter().map(SourceEvent::Rows));
                 if is_snapshot_complete {
                     self.release_watermark(out);
+                }
+                if self.reporter.is_some() {
+                    moved.clone_from(&entries);
                 }
                 self.entries.retain(|(key, _)| entries.iter().all(|(changed, _)| changed != key));
                 self.entries.extend(entries);
@@ -158,6 +175,24 @@ impl<T: CaptureThread> SourceReader for CaptureReader<T> {
         }
 
         Ok(if out.len() > before { SourcePoll::More } else { SourcePoll::Idle })
+    }
+}
+
+impl<T: CaptureThread> SourceReader for CaptureReader<T> {
+    fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        let before = out.len();
+        let mut moved = Vec::new();
+        let answer = self.take_delivery(out, &mut moved)?;
+        if let Some(reporter) = &mut self.reporter {
+            reporter.polled(out.len() > before, moved);
+        }
+        Ok(answer)
+    }
+
+    fn acknowledge(&mut self, polls: u64, epoch: u64) {
+        if let Some(reporter) = &mut self.reporter {
+            reporter.acknowledge(polls, epoch);
+        }
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {

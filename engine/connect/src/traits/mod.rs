@@ -8,9 +8,13 @@ pub mod composite;
 pub mod copy;
 #[doc(hidden)]
 pub mod exactly_once;
+#[doc(hidden)]
+pub mod gtid;
 pub mod hints;
 pub mod history;
 pub mod known_target;
+#[doc(hidden)]
+pub mod log_progress;
 pub mod lookup;
 #[doc(hidden)]
 pub mod offline;

@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::batch::Weights;
 use crate::connect::composite::Continuation;
 use crate::connect::copy::CopiedTable;
+use crate::connect::log_progress::LogProgress;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, ScanHints, Slot, Source, lookup};
 use crate::error::{Diagnostic, Result};
 use crate::format::filter::RowFilter;
@@ -115,6 +116,9 @@ pub struct SourceCapabilities<'a> {
     /// Its changes reach their sink in order, and only the last of each key counts: earlier ones need not add up.
     #[doc(hidden)]
     pub last_change_counts: bool,
+    /// It follows a database's log, for whose positions a read can wait. Core 0 must read it.
+    #[doc(hidden)]
+    pub log_progress: Option<&'a LogProgress>,
 }
 
 impl<'a> SourceCapabilities<'a> {

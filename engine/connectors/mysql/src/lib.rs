@@ -13,7 +13,6 @@ mod charset;
 mod client;
 mod column;
 mod describe;
-mod gtid;
 mod history;
 mod jdbc;
 mod key;
@@ -26,7 +25,7 @@ mod source;
 mod statements;
 
 use tiderace_connect::connect::jdbc::with_mysql;
-use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules, OptionEffect};
+use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules, OptionEffect, gtid};
 
 const SPEC: ConnectorSpec = ConnectorSpec {
     name: "mysql-cdc",

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::de::{DeserializeOwned, Error};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
+use tiderace_connect::connect::log_progress::LogPosition;
 
 use crate::cascades::Cause;
 use crate::gtid::{Gtid, GtidSet};
@@ -71,30 +72,6 @@ pub enum Progress {
     Complete,
 }
 
-impl Serialize for GtidSet {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for GtidSet {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("invalid GTIDs"))
-    }
-}
-
-impl Serialize for Gtid {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Gtid {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        GtidSet::deserialize(deserializer)?.highest().next().ok_or_else(|| D::Error::custom("invalid GTID"))
-    }
-}
-
 impl LogOffset {
     pub fn read(position: &Position) -> Result<Option<Self>> {
         read(position, LOG)
@@ -124,6 +101,13 @@ impl TableOffset {
     pub fn is_complete(&self) -> bool {
         self.progress == Progress::Complete
     }
+}
+
+/// How far a table has all its rows; `None` during its snapshot.
+pub fn log_position(position: &Position) -> Option<LogPosition> {
+    let table = TableOffset::read(position).ok()??;
+    let log = LogOffset::read(position).ok()??;
+    table.is_complete().then_some(LogPosition::Gtids(log.gtids))
 }
 
 fn read<T: DeserializeOwned>(position: &Position, entry: u64) -> Result<Option<T>> {

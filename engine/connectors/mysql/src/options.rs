@@ -7,12 +7,14 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
 use tiderace_connect::connect::copy::{CopiedTable, ReplacedValues};
+use tiderace_connect::connect::log_progress::{LogKind, LogProgress};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
 use tiderace_connect::format::columns::{FieldSet, sql_type};
 
 use crate::client::{CA, CERTIFICATE, KEY_RETRIEVAL, PRIVATE_KEY, Server, TLS_MODE, TLS_MODES, USE_TLS};
 use crate::gtid::GtidSet;
+use crate::offset::log_position;
 
 const MODE: &str = "scan.startup.mode";
 const MODES: &[&str] = &["initial", "snapshot", "latest-offset", "earliest-offset", "specific-offset"];
@@ -137,6 +139,7 @@ pub struct Settings {
     /// Set if it follows a table of a copied database.
     pub copied: Option<Arc<CopiedTable>>,
     pub replaced_values: Option<ReplacedValues>,
+    pub progress: LogProgress,
 }
 
 pub fn is_upsert(options: &Options) -> bool {
@@ -187,6 +190,7 @@ impl Settings {
             columns,
             copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
             replaced_values: options.copy().and_then(|copy| copy.replaced_values),
+            progress: LogProgress::new(LogKind::Mysql, log_position),
             start,
             chunk_rows: options.parsed(CHUNK, "between 1 and 1000000", chunk)?.unwrap_or(8096),
             zone: options.parsed(ZONE, "a time zone such as Asia/Shanghai or +08:00", |text| text.parse().ok())?,

@@ -79,6 +79,7 @@ impl PlannedSource for MysqlSource {
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.linked = Some(self);
+        capabilities.log_progress = (!capabilities.is_bounded).then_some(&self.settings.progress);
         capabilities.copied_table = self.settings.copied.as_ref();
         capabilities.last_change_counts =
             capabilities.copied_table.is_some_and(|table| table.options.is_stateless || !self.settings.is_upsert);
@@ -127,7 +128,11 @@ impl PlannedSource for MysqlSource {
 
         let awaits_start = (self.settings.start == Start::Latest && run.job.checkpoints.is_some()).then(|| run.job.clone());
         let member = Member { session: run.session.clone(), capture };
-        Ok(Box::new(CaptureReader::new(member, deliveries, entries).awaiting_start(awaits_start).in_lockstep(true)))
+        let reader = CaptureReader::new(member, deliveries, entries)
+            .awaiting_start(awaits_start)
+            .in_lockstep(true)
+            .reporting(self.settings.progress.reporter(position));
+        Ok(Box::new(reader))
     }
 }
 

@@ -9,6 +9,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 
 use super::{Catalog, Described, FORMAT, Note, VersionNote};
+use crate::store::Included;
 use crate::store::block::Block;
 use crate::store::frame::{self, Frame};
 use crate::store::publisher::Publisher;
@@ -224,7 +225,8 @@ impl Replica {
             });
         }
 
-        self.publisher.publish(read, head, &changed, Some(note.writes.clone()))?;
+        let included = Included { numbers: note.writes.clone(), tables: note.tables.clone() };
+        self.publisher.publish(read, head, &changed, Some(included))?;
         self.publisher.release_old_versions(|_| false);
         Ok(())
     }

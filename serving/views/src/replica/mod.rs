@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub use self::follower::{Followed, Follower};
 pub use self::sender::ReplicaStream;
 use crate::ViewInfo;
+use crate::store::captured::CapturedTable;
 
 /// Changes with the frames, and with the encoding of rows.
 const FORMAT: u32 = 1;
@@ -42,6 +43,9 @@ struct VersionNote {
     /// For each view, or why it is not served.
     digests: Vec<Result<u64, String>>,
     writes: BTreeMap<u64, u64>,
+    /// Older jobs send none.
+    #[serde(default)]
+    tables: Vec<CapturedTable>,
     lacks_checkpoints: bool,
 }
 

@@ -118,7 +118,8 @@ impl ReplicaStream {
             is_committed: read == Read::Committed,
             time: timeline.head.time,
             digests: contents.iter().map(|content| content.clone().map(|content| content.digest)).collect(),
-            writes: timeline.writes.included.clone(),
+            writes: timeline.writes.included.numbers.clone(),
+            tables: timeline.writes.included.tables.clone(),
             lacks_checkpoints: published.lacks_checkpoints,
         };
 

@@ -1,6 +1,7 @@
 //! The copy of the views: what the writer publishes, and readers look at.
 
 pub(crate) mod block;
+pub(crate) mod captured;
 pub(crate) mod decoded;
 pub(crate) mod frame;
 mod history;
@@ -21,9 +22,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_runtime::runtime::log_progress::LogPosition;
 use tokio::sync::watch;
 
 pub(crate) use self::block::Entry;
+use self::captured::CapturedTable;
 use self::decoded::DecodedSteps;
 pub(crate) use self::history::HistoryStep;
 use self::history::{History, Past};
@@ -33,8 +36,9 @@ use self::space::Space;
 use self::version::Content;
 pub use self::version::{Read, Snapshot};
 pub(crate) use self::writer::Writer;
-pub use self::writes::WriteToken;
+pub(crate) use self::writes::Included;
 use self::writes::Writes;
+pub use self::writes::{AwaitedWrite, WriteToken};
 use crate::{ViewInfo, ViewState, ViewStatus};
 
 /// How long a reader waits for the first version of a run.
@@ -169,12 +173,28 @@ impl Store {
     }
 
     pub fn expect_writes(&self, origin: u64, next: u64, epoch: u64) {
+        self.expect(|writes| writes.expect(origin, next, epoch));
+    }
+
+    /// Call it before the run.
+    pub fn set_captured_tables(&self, tables: &[CapturedTable]) {
+        self.expect(|writes| writes.included.tables = tables.to_vec());
+    }
+
+    pub fn expect_position(&self, table: usize, position: &LogPosition, epoch: u64) {
+        self.expect(|writes| writes.expect_position(table, position.clone(), epoch));
+    }
+
+    fn expect(&self, note: impl Fn(&mut Writes)) {
         self.published.send_if_modified(|published| {
-            let grown = published.timelines.each_mut().map(|timeline| {
-                timeline.writes.expect(origin, next, epoch);
-                timeline.writes.reach(timeline.head.epoch())
-            });
-            grown.contains(&true)
+            let used = if published.lacks_checkpoints { &[Read::Latest][..] } else { &[Read::Latest, Read::Committed] };
+            let mut has_grown = false;
+            for read in used {
+                let timeline = &mut published.timelines[*read as usize];
+                note(&mut timeline.writes);
+                has_grown |= timeline.writes.reach(timeline.head.epoch());
+            }
+            has_grown
         });
     }
 
@@ -237,7 +257,7 @@ impl Store {
     }
 
     /// Waits for the first version for a while, and then for one with `writes` for as long as it takes.
-    pub async fn snapshot(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
+    pub async fn snapshot(&self, read: Read, writes: &[AwaitedWrite]) -> Result<Snapshot> {
         self.confirm().await?;
         if let Some(outcome) = self.try_snapshot(&self.published.borrow(), read).filter(|_| writes.is_empty()) {
             return outcome;
@@ -260,7 +280,7 @@ impl Store {
             {
                 let published = updates.borrow_and_update();
                 let snapshot = self.try_snapshot(&published, read).transpose()?;
-                let has_writes = writes.iter().all(|write| published.timeline(read).writes.includes(write));
+                let has_writes = published.timeline(read).writes.missing(writes)?.is_none();
                 if let Some(snapshot) = snapshot.filter(|_| has_writes) {
                     return Ok(snapshot);
                 }

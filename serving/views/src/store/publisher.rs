@@ -11,7 +11,7 @@ use super::log::{Failure, Logs};
 use super::merge::{ALL, Sum};
 use super::run::{Run, RunBuilder};
 use super::version::{Content, Version};
-use super::{Read, Snapshot, Store};
+use super::{Included, Read, Snapshot, Store};
 
 /// Readers keep a version at least this long, so that short queries succeed under memory pressure.
 const PIN_GRACE: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
@@ -95,7 +95,7 @@ impl Publisher {
     }
 
     /// `writes` are those that `head` includes, unless the store hears of them itself.
-    pub fn publish(&mut self, read: Read, head: Snapshot, changed: &Changed, writes: Option<BTreeMap<u64, u64>>) -> Result<()> {
+    pub fn publish(&mut self, read: Read, head: Snapshot, changed: &Changed, writes: Option<Included>) -> Result<()> {
         // Before any token names the checkpoint.
         for (view, changes) in changed.iter().filter(|_| read == Read::Committed) {
             self.log(*view, &head, changes.as_ref())?;

@@ -4,6 +4,8 @@ mod access;
 #[cfg(feature = "flight")]
 mod chains;
 mod clients;
+#[cfg(feature = "postgres")]
+mod commits;
 mod console;
 mod dialect;
 mod oracle;

@@ -21,7 +21,7 @@ pub(super) fn fixed_port(first: u16) -> u16 {
 }
 
 /// Its `console` is its health port.
-fn start_reader(folder: &Path, job: &str) -> Served {
+pub(super) fn start_reader(folder: &Path, job: &str) -> Served {
     start_reader_with(folder, job, folder, &[])
 }
 

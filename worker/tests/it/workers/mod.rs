@@ -24,7 +24,7 @@ mod machines;
 #[cfg(feature = "mongodb")]
 mod mongodb;
 #[cfg(feature = "mysql")]
-mod mysql;
+pub(crate) mod mysql;
 mod orders;
 #[cfg(feature = "full")]
 mod outage;

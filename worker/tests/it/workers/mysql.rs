@@ -1,7 +1,7 @@
 //! MySQL's source and sink on three real processes, which are killed while the tables change.
 
 #[path = "../../../../engine/connectors/mysql/tests/it/server.rs"]
-pub(super) mod server;
+pub(crate) mod server;
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use uuid::Uuid;
 
 use crate::client::{Attempt, Connection, Cursor, Fault, PACKET_BYTES_MAX, Server};
-use crate::gtid::{Gtid, GtidSet};
+use crate::gtid::{Gtid, GtidSet, ServerUuid};
 use crate::options::Settings;
 
 const HEADER_BYTES: usize = 19;
@@ -198,7 +198,7 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
         26 => Event::Incident,
         33 => {
             let _flags = body.byte()?;
-            let uuid = Uuid::from_slice(body.take(16)?).ok()?;
+            let uuid = ServerUuid(u128::from_be_bytes(body.take(16)?.try_into().ok()?));
             let gtid = Gtid { origin: (uuid, String::new()), number: body.little(8)? };
             Event::Gtid(gtid, parse_commit_time(body).unwrap_or(0))
         }
@@ -241,7 +241,7 @@ fn parse_tagged(mut body: Cursor<'_>) -> Option<Event<'static>> {
             committed_us = value;
         }
     }
-    Some(Event::Gtid(Gtid { origin: (Uuid::from_u128(uuid), tag), number: signed >> 1 }, committed_us))
+    Some(Event::Gtid(Gtid { origin: (ServerUuid(uuid), tag), number: signed >> 1 }, committed_us))
 }
 
 /// Calls `each` with the events of a compressed transaction, one at a time.

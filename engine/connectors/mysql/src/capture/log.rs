@@ -24,6 +24,8 @@ const GATHERED_BYTES_MAX: usize = 512 << 10;
 /// How long rows wait for that, and how long a position without rows.
 const ROWS_DELAY_MAX: Duration = Duration::from_millis(20);
 const POSITION_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The least time between two positions without rows, if reads may wait for them.
+const POSITION_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// The server gives a table a new id whenever it opens it.
 const TABLE_IDS_MAX: usize = 10_000;
 const CASCADED: &str = "may have been changed by a foreign key, which the server doesn't log";
@@ -98,6 +100,7 @@ pub fn follow(
     let counts = vec![0; capture.tables.len()];
     let mut events = Events::default();
     let has_partial = capture.tables.iter().any(|table| !table.offset.partial.is_empty());
+    let is_awaited = capture.tables.iter().any(|table| table.settings.progress.is_awaited());
     let mut log = Log {
         capture,
         variables,
@@ -126,6 +129,10 @@ pub fn follow(
             _ => bytes >= GATHERED_BYTES_MAX || !connection.has_input() || delivered_at.elapsed() >= ROWS_DELAY_MAX,
         };
         if is_due {
+            log.deliver()?;
+        } else if is_awaited && !connection.has_input() && log.capture.log != log.capture.delivered {
+            // The next event may be a heartbeat, seconds from now.
+            std::thread::sleep(POSITION_INTERVAL_MIN.saturating_sub(delivered_at.elapsed()));
             log.deliver()?;
         } else if events.position.1 > 0 && !connection.has_input() {
             log.capture.note_progress();

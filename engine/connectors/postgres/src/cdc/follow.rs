@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS};
 use super::capture::{Capture, Opened, Update};
+use super::flush::Flusher;
 use super::log::Log;
 use super::merge::{Merge, Order, Stream};
 use super::offset::Phase;
@@ -43,6 +44,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
     }
 
     let [mut delivered, mut checked, mut slots_checked] = [Instant::now(); 3];
+    let mut flusher = Flusher::new(&capture.group);
     let mut messages = 0;
     let mut bytes = 0;
     loop {
@@ -86,6 +88,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
         }
 
         merge.report(now)?;
+        flusher.flush_if_silent(&mut logs[0], delivered, now)?;
         if may_check && now - checked >= CHECK_INTERVAL {
             for log in &mut logs {
                 log.check_catalog()?;

@@ -10,6 +10,7 @@ mod batch;
 mod capture;
 mod definition;
 mod feed;
+mod flush;
 mod follow;
 mod group;
 mod log;
@@ -115,6 +116,7 @@ impl PlannedSource for CdcSource {
         capabilities.checkpoint_listener = Some(self);
         capabilities.slot = Some(self);
         capabilities.linked = Some(self);
+        capabilities.log_progress = (!self.is_bounded()).then_some(&self.settings.progress);
         capabilities.copied_table = self.settings.copied.as_ref();
         capabilities.last_change_counts =
             self.settings.is_stateless_copy() || self.settings.copied.is_some() && self.settings.upsert_key.is_none();
@@ -151,7 +153,8 @@ impl PlannedSource for CdcSource {
         let membership = self.membership();
         let offset = Offset::read(position, membership.member)?;
         let is_loaded = offset.as_ref().is_some_and(|offset| offset.log.phase == Phase::Log);
-        reader::open(membership, offset, self.settings.copied.as_ref().map(|table| table.track(position, is_loaded)))
+        let tracker = self.settings.copied.as_ref().map(|table| table.track(position, is_loaded));
+        reader::open(membership, offset, tracker, self.settings.progress.reporter(position))
     }
 }
 

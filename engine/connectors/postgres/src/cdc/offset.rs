@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
 use tiderace_connect::connect::copy::TableState;
+use tiderace_connect::connect::log_progress::LogPosition;
+pub use tiderace_connect::connect::log_progress::{lsn_text, parse_lsn};
 
 use super::baseline::Baseline;
 use super::definition::Definition;
@@ -26,6 +28,9 @@ const TABLES: u64 = 2;
 const AWAITS_SNAPSHOT: u64 = 3;
 /// The tables' checksums are a field of [`LOG`]: a release that doesn't know them drops them when it moves on.
 const CHECKSUMS: &str = "checksums";
+/// The size of a page of the log, and that of the longest page header. Every commit record is longer than that.
+const PAGE_BYTES: u64 = 8192;
+const PAGE_HEADER_BYTES_MAX: u64 = 40;
 
 /// How far the sources of one slot have read. Each stores `log`, and its own tables.
 #[derive(Clone, Debug, PartialEq)]
@@ -261,6 +266,12 @@ impl LogOffset {
         self.begun.is_none() && !self.is_torn
     }
 
+    /// The highest LSN at which no undelivered commit has ended. After a record that ends with its page, the server's insert LSN
+    /// is past the next page's header, where no stream gets until another record follows.
+    pub fn reached(&self) -> u64 {
+        if self.lsn.is_multiple_of(PAGE_BYTES) { self.lsn.saturating_add(PAGE_HEADER_BYTES_MAX) } else { self.lsn }
+    }
+
     /// The end of the log that the delivered rows depend on.
     pub fn horizon(&self) -> u64 {
         self.lsn.max(self.snapshot_lsn).max(self.begun.map_or(0, |(commit_lsn, _)| commit_lsn + 1))
@@ -284,14 +295,10 @@ pub fn is_consistent(position: &Position) -> bool {
     log.is_none_or(|log| log.is_between_transactions()) && (is_loaded || TableState::read(position).is_some())
 }
 
-/// An LSN as PostgreSQL writes it.
-pub fn lsn_text(lsn: u64) -> String {
-    format!("{:X}/{:X}", lsn >> 32, lsn as u32)
-}
-
-pub fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
+/// How far a table has all its rows; `None` during its snapshot, and while they are in doubt.
+pub fn log_position(position: &Position) -> Option<LogPosition> {
+    let log = LogOffset::read(position).filter(|log| log.phase == Phase::Log && !log.is_torn)?;
+    Some(LogPosition::Lsn { system: log.system, lsn: log.reached() })
 }
 
 #[cfg(test)]

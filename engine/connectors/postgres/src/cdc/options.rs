@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result, Span};
 use tiderace_connect::connect::OptionType::{self, Bool, Choice, Integer, Text};
 use tiderace_connect::connect::copy::{CopiedTable, CopyOptions, ReplacedCount, ReplacedValues};
+use tiderace_connect::connect::log_progress::{LogKind, LogProgress};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec, UNCHANGED};
 
@@ -191,6 +192,7 @@ pub struct Settings {
     /// Set if it follows a table of a copied database.
     pub copied: Option<Arc<CopiedTable>>,
     pub replaced_values: Option<ReplacedValues>,
+    pub progress: LogProgress,
     /// Since the last delivery.
     pub replaced: Mutex<ReplacedCount>,
 }
@@ -282,6 +284,7 @@ impl Settings {
             start,
             copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
             replaced_values: options.copy().and_then(|copy| copy.replaced_values),
+            progress: LogProgress::new(LogKind::Postgres, super::offset::log_position),
             replaced: Mutex::default(),
             chunk_rows: options
                 .parsed(CHUNK, "1 or more", |text| text.parse::<u32>().ok().filter(|rows| *rows > 0))?

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::SourceReader;
 use tiderace_connect::connect::copy::Tracker;
+use tiderace_connect::connect::log_progress::LogReporter;
 use tiderace_connect::connection::capture::{CaptureReader, CaptureThread, DELIVERIES_MAX};
 
 use super::capture::Capture;
@@ -31,7 +32,12 @@ struct Member {
     watcher: Option<Thread>,
 }
 
-pub fn open(membership: &Membership, offset: Option<Offset>, tracker: Option<Tracker>) -> Result<Box<dyn SourceReader>> {
+pub fn open(
+    membership: &Membership,
+    offset: Option<Offset>,
+    tracker: Option<Tracker>,
+    reporter: Option<LogReporter>,
+) -> Result<Box<dyn SourceReader>> {
     let feed = membership.feed();
     let (queue, deliveries) = sync_channel(DELIVERIES_MAX);
     let run = feed.run();
@@ -47,6 +53,7 @@ pub fn open(membership: &Membership, offset: Option<Offset>, tracker: Option<Tra
     let reader = CaptureReader::new(member, deliveries, entries)
         .awaiting_start(awaits_start.then_some(run))
         .in_lockstep(sources > 1)
+        .reporting(reporter)
         .with_wait((WAIT_PER_READER * sources as u32).clamp(TICK, WAIT_MAX));
     Ok(Box::new(reader))
 }

@@ -1,12 +1,32 @@
-//! Global transaction ids, which are the same on every server of a replication topology.
+//! MySQL's global transaction ids, which are the same on every server of a replication topology.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use uuid::Uuid;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// A server's `server_uuid`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServerUuid(pub u128);
+
+impl ServerUuid {
+    fn parse(text: &str) -> Option<Self> {
+        let digits = text.trim_matches(['{', '}']).replace('-', "");
+        let is_valid = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        u128::from_str_radix(&digits, 16).ok().filter(|_| is_valid).map(Self)
+    }
+}
+
+impl fmt::Display for ServerUuid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let digits = format!("{:032x}", self.0);
+        f.write_str(&[0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]).join("-"))
+    }
+}
 
 /// The server on which a transaction was first committed, and its tag, which is usually empty.
-type Origin = (Uuid, String);
+type Origin = (ServerUuid, String);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gtid {
@@ -28,11 +48,12 @@ pub struct GtidSet(BTreeMap<Origin, Vec<(u64, u64)>>);
 
 impl GtidSet {
     /// Parses the server's text, such as `3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5:7`.
+    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut set = Self::default();
         for of_server in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let mut parts = of_server.split(':');
-            let mut origin = (Uuid::try_parse(parts.next()?).ok()?, String::new());
+            let mut origin = (ServerUuid::parse(parts.next()?)?, String::new());
             for part in parts {
                 if part.starts_with(|first: char| first.is_ascii_digit()) {
                     let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -80,15 +101,23 @@ impl GtidSet {
         ranges.get(ranges.partition_point(|range| range.1 < last)).is_some_and(|range| range.0 <= first)
     }
 
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[must_use]
     pub fn contains(&self, gtid: &Gtid) -> bool {
         self.has(&gtid.origin, (gtid.number, gtid.number))
     }
 
+    #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         other.0.iter().all(|(origin, ranges)| ranges.iter().all(|range| self.has(origin, *range)))
     }
 
     /// How many of its transactions `other` lacks.
+    #[must_use]
     pub fn count_beyond(&self, other: &Self) -> u64 {
         let overlap = |a: &(u64, u64), b: &(u64, u64)| (a.1.min(b.1) + 1).saturating_sub(a.0.max(b.0));
         let of_origin = |(origin, ranges): (&Origin, &Vec<(u64, u64)>)| {
@@ -98,17 +127,19 @@ impl GtidSet {
         self.0.iter().map(of_origin).fold(0, u64::saturating_add)
     }
 
+    #[must_use]
     pub fn shares_origin_with(&self, other: &Self) -> bool {
         other.0.keys().any(|origin| self.0.contains_key(origin))
     }
 
     /// As a request for the log has it. Servers before 8.3 know no tags.
+    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let has_tags = self.0.keys().any(|(_, tag)| !tag.is_empty());
         let count = self.0.len() as u64;
         let mut bytes = (if has_tags { 1 << 56 | count << 8 | 1 } else { count }).to_le_bytes().to_vec();
         for ((uuid, tag), ranges) in &self.0 {
-            bytes.extend(uuid.as_bytes());
+            bytes.extend(uuid.0.to_be_bytes());
             bytes.extend(has_tags.then_some(2 * tag.len() as u8));
             bytes.extend(tag.as_bytes());
             bytes.extend((ranges.len() as u64).to_le_bytes());
@@ -131,6 +162,30 @@ impl fmt::Display for GtidSet {
     }
 }
 
+impl Serialize for GtidSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for GtidSet {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("invalid GTIDs"))
+    }
+}
+
+impl Serialize for Gtid {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Gtid {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        GtidSet::deserialize(deserializer)?.highest().next().ok_or_else(|| D::Error::custom("invalid GTID"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,7 +193,7 @@ mod tests {
     #[test]
     fn a_set_has_what_was_inserted_in_any_order() {
         for (step, tag) in [(1, ""), (7, "batch"), (37, "")] {
-            let gtid = |number| Gtid { origin: (Uuid::from_u128(7), tag.to_owned()), number };
+            let gtid = |number| Gtid { origin: (ServerUuid(7), tag.to_owned()), number };
             let mut set = GtidSet::default();
             let mut model = Vec::new();
             for number in (0..100).map(|at| 1 + at * step % 100) {
@@ -157,5 +212,12 @@ mod tests {
 
             assert!(set.to_string().ends_with(":1-100"));
         }
+    }
+
+    #[test]
+    fn a_uuid_is_printed_as_the_server_does() {
+        let set = GtidSet::parse("0E11FA47-71CA-11E1-9E33-C80AA9429562:1-5").expect("a set");
+        assert_eq!(set.to_string(), "0e11fa47-71ca-11e1-9e33-c80aa9429562:1-5");
+        assert_eq!(GtidSet::parse("0e11fa47-71ca-11e1-9e33:1-5"), None);
     }
 }
