@@ -65,8 +65,11 @@ impl TableWatch {
         self.change.get().cloned()
     }
 
-    /// Asks the sources now. Call it when a run has failed, as a source may meet a change before the watch does.
-    pub fn check(plan: &JobPlan) -> Option<String> {
+    /// Why another start may help after a run's `failure`. It asks the sources, which may meet a change before the watch does.
+    pub fn check(plan: &JobPlan, failure: &Diagnostic) -> Option<String> {
+        if failure.code == Code::TableRefused {
+            return Some(failure.message.clone());
+        }
         plan.table_check()?.change_after_failure().ok()?
     }
 }

@@ -27,10 +27,12 @@ pub use crate::refusals;
 pub use crate::refused_files;
 #[doc(hidden)]
 pub use crate::s3;
+#[doc(hidden)]
+pub use crate::table::column_type;
 pub use crate::table::connectors::{Connector, Connectors, UNCHANGED, UPSERT_KEY};
 pub use crate::table::description::{Describe, List, ListedTable, TableDescription};
 #[doc(hidden)]
-pub use crate::table::description::{History, ReadTable, TableChange};
+pub use crate::table::description::{History, ReadTable, TableChange, TableHistory};
 pub use crate::table::edits::{EditRules, KeepsPosition, OptionEffect};
 pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};
@@ -53,6 +55,8 @@ pub use crate::traits::gtid;
 pub use crate::traits::hints::ScanHints;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 #[doc(hidden)]
+pub use crate::traits::key_selection;
+#[doc(hidden)]
 pub use crate::traits::known_target::{ACCEPT_LOSS, KnownTarget, TargetIdentity};
 #[doc(hidden)]
 pub use crate::traits::log_progress;
@@ -72,4 +76,6 @@ pub use crate::traits::source::{
     PeerMessages, PlannedSource, Position, Pushdown, ReplicationSlot, Resumable, SourceBatch, SourceCapabilities, SourceEvent,
     SourcePoll, SourceReader, SourceRef,
 };
+#[doc(hidden)]
+pub use crate::traits::table_refusal::TableRefusal;
 pub use crate::traits::{CoreInit, Ring, lookup};

@@ -159,10 +159,11 @@ impl Refusals {
         *lock(&self.run) = Some(run.without_sinks());
     }
 
-    /// Names the row of an error that has `words`. The error itself goes to logs, so only a terminal shows the row.
+    /// Call it before failing on a row, with `words` of the error. The error itself goes to logs, so only a terminal shows the row.
     pub fn note_cause(&self, words: &str, row: Rejected) {
         if let Some(run) = &*lock(&self.run) {
             run.note_cause(RefusedRecord::of_output(words, row));
+            run.refuse_table(words);
         }
     }
 

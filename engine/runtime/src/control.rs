@@ -313,6 +313,10 @@ impl RunFlags for Control {
         self.stopped.load(Ordering::Acquire)
     }
 
+    fn end_with(&self, failure: Diagnostic) {
+        self.fail(failure);
+    }
+
     fn note_cause(&self, row: RefusedRecord) {
         let first = lock(&self.failure);
         if first.is_none() {

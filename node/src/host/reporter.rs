@@ -329,7 +329,8 @@ impl Host {
 
     /// Turns a failure into a wait for the next order. An order without a checkpoint lists the tables itself when it is repeated.
     fn wait_if_tables_changed(&self, run: &Run, end: &mut RunEnd) {
-        if !matches!(end, RunEnd::Failed(_)) || run.job.has_stuck_threads() {
+        let RunEnd::Failed(failure) = &*end else { return };
+        if run.job.has_stuck_threads() {
             return;
         }
 
@@ -338,7 +339,7 @@ impl Host {
         }
 
         let is_committed = lock(&self.facts).started.as_ref().is_some_and(|started| started.from.is_committed);
-        let Some(change) = is_committed.then(|| TableWatch::check(&run.plan)).flatten() else { return };
+        let Some(change) = is_committed.then(|| TableWatch::check(&run.plan, failure)).flatten() else { return };
         self.note_tables(change.clone());
         *end = if self.is_asked_to_stop() { RunEnd::Stopped { interruption: Some(change) } } else { RunEnd::Interrupted(change) };
     }

@@ -43,15 +43,19 @@ async fn a_held_watermark_is_told_soon_and_costs_one_write() {
 }
 
 #[tokio::test]
-async fn missing_output_is_a_warning_and_an_event() {
-    let mut time = Timeline::new();
-    time.apply("orders", json!({}));
-    time.run(MINUTE, |_| false).await;
-    time.world.server.state().workers.notices = (notice(Notice::OUTPUT_MISSING, "part-7.json"), 1);
-    time.run(3 * MINUTE, |server| events(server, "OutputMissing").contains("part-7.json")).await;
-    let job = time.world.server.get(JOBS, "orders").unwrap();
-    assert!(events(&time.world.server, "OutputMissing").contains("part-7.json"));
-    assert!(condition(&job, "Warning")["reason"] == "OutputMissing" && is_ready(&job), "{job}");
+async fn missing_output_and_a_paused_table_are_a_warning_and_an_event() {
+    for (kind, reason, message) in
+        [(Notice::OUTPUT_MISSING, "OutputMissing", "part-7.json"), (Notice::TABLE_PAUSED, "TablePaused", "pages")]
+    {
+        let mut time = Timeline::new();
+        time.apply("orders", json!({}));
+        time.run(MINUTE, |_| false).await;
+        time.world.server.state().workers.notices = (notice(kind, message), 1);
+        time.run(3 * MINUTE, |server| events(server, reason).contains(message)).await;
+        let job = time.world.server.get(JOBS, "orders").unwrap();
+        assert!(events(&time.world.server, reason).contains(message));
+        assert!(condition(&job, "Warning")["reason"] == reason && is_ready(&job), "{job}");
+    }
 }
 
 #[tokio::test]

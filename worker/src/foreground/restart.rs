@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use tiderace_engine::error::Result;
+use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_runner::{Restore, TableWatch};
 
@@ -62,8 +62,12 @@ impl Restarts {
     }
 
     /// Call it when the job has failed. An answer tells the user why another start may succeed.
-    pub fn after_failure(&self, plan: &JobPlan) -> Option<String> {
-        self.begin(TableWatch::check(plan).and(Some(Self::TABLES_CHANGED)))
+    pub fn after_failure(&self, plan: &JobPlan, failure: &Diagnostic) -> Option<String> {
+        let why = match failure.code {
+            Code::TableRefused => format!("a target has refused a table ({})", failure.code),
+            _ => Self::TABLES_CHANGED.to_owned(),
+        };
+        self.begin(TableWatch::check(plan, failure).and(Some(&why)))
     }
 
     /// Makes a restart due if there is a reason, and returns what to tell the user.

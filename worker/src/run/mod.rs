@@ -133,17 +133,16 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Err(error) => return console.refuse_alone(error),
     };
 
-    let has_failed_unasked = matches!(end, RunEnd::Failed(_)) && !stop.is_requested();
-    if has_failed_unasked && let Some(why) = &restarts.after_failure(&plan) {
-        console.info(why);
-    }
-
     let aborted_by = watch.aborted_by();
     let (ending, failure) = match end {
         RunEnd::Finished => (Ending::Finished, None),
         RunEnd::Failed(error) => (Ending::Failed, Some(run.with_refused_record(error))),
         _ => (if aborted_by.is_some() { Ending::Aborted } else { Ending::Stopped }, None),
     };
+    let unasked_failure = failure.as_ref().filter(|_| !stop.is_requested());
+    if let Some(why) = &unasked_failure.and_then(|failure| restarts.after_failure(&plan, failure)) {
+        console.info(why);
+    }
     log_checkpoints(console, run.job.checkpoint_stats().filter(|_| matches!(ending, Ending::Finished | Ending::Stopped)));
 
     let progress = run.job.progress();
@@ -167,7 +166,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     }
 
     if restarts.is_due() {
-        if !has_failed_unasked && let Some(error) = &failure {
+        if let (None, Some(error)) = (unasked_failure, &failure) {
             console.info(&given.secrets.redact(&error.message));
         }
         return Exit::Success;

@@ -10,6 +10,7 @@ use arrow::datatypes::{
 use arrow::error::ArrowError;
 use serde_json::Value;
 use tiderace_engine::connect::LOCAL_TIME_ZONE;
+use tiderace_engine::connect::key_selection::Spelling;
 use tiderace_engine::functions::least_digits;
 use tiderace_engine::time::Zone;
 
@@ -70,6 +71,20 @@ impl Column {
             _ => Change::None,
         };
         Some(Self { written_at, field, zone, change })
+    }
+
+    /// Which values of either side a compared value stands for. `None` if no list of values finds them. `origin` is the source's
+    /// column.
+    pub fn spelling(&self, written: &Field, origin: &Field) -> Option<Spelling> {
+        let time_step = 10_i128.pow(6 - u32::from(least_digits(origin)));
+        match self.change {
+            _ if self.zone.is_some() || self.field.data_type() != written.data_type() => None,
+            Change::None => Some(Spelling::Exact),
+            Change::Round(step, _) if step <= time_step => Some(Spelling::Exact),
+            Change::Trim => Some(Spelling::Padded),
+            Change::Uuid => Some(Spelling::Uuid),
+            Change::Round(..) | Change::ToReal | Change::Json => None,
+        }
     }
 
     /// A column that the job writes, as it would be read from the target.

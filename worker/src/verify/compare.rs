@@ -43,40 +43,46 @@ impl Side {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Suspect {
     pub table: usize,
-    key: u64,
+    /// Its hash.
+    pub key: u64,
     pub expected: Side,
     pub found: Side,
     /// The number of its rows in the target.
     pub copies: u64,
+    /// The number that the target should have.
+    expected_copies: u64,
     /// For how many rounds in a row the target has not changed. Its source may have.
     pub stable_rounds: u64,
 }
 
-pub(super) type Suspects = Spool<8>;
+pub(super) type Suspects = Spool<9>;
 
 impl Suspect {
     pub fn kind(&self) -> Kind {
         match (self.expected.row, self.copies) {
-            (_, 0) => Kind::Missing,
+            (_, copies) if copies < self.expected_copies.max(1) => Kind::Missing,
             (0, _) | (_, 2..) => Kind::Extra,
             _ => Kind::Differing,
         }
     }
 
-    fn encode(&self) -> [u64; 8] {
-        let Self { table, key, expected, found, copies, stable_rounds } = *self;
-        [table as u64, key, expected.row, expected.sum, found.row, found.sum, copies, stable_rounds]
+    fn encode(&self) -> [u64; 9] {
+        let Self { table, key, expected, found, copies, expected_copies, stable_rounds } = *self;
+        [table as u64, key, expected.row, expected.sum, found.row, found.sum, copies, expected_copies, stable_rounds]
     }
 
-    pub fn read(records: &mut Records<'_, 8>) -> Result<Option<Self>> {
-        Ok(records.take()?.map(|[table, key, expected, expected_sum, found, found_sum, copies, stable_rounds]| Self {
-            table: table as usize,
-            key,
-            expected: Side { row: expected, sum: expected_sum },
-            found: Side { row: found, sum: found_sum },
-            copies,
-            stable_rounds,
-        }))
+    pub fn read(records: &mut Records<'_, 9>) -> Result<Option<Self>> {
+        Ok(records.take()?.map(
+            |[table, key, expected, expected_sum, found, found_sum, copies, expected_copies, stable_rounds]| Self {
+                table: table as usize,
+                key,
+                expected: Side { row: expected, sum: expected_sum },
+                found: Side { row: found, sum: found_sum },
+                copies,
+                expected_copies,
+                stable_rounds,
+            },
+        ))
     }
 }
 
@@ -84,6 +90,7 @@ impl Suspect {
 #[derive(Default)]
 struct Group {
     key: Suspect,
+    is_multiset: bool,
     /// The current row, and how often it is expected and found.
     row: (u64, i64, i64),
     has_unequal_counts: bool,
@@ -118,6 +125,7 @@ impl Group {
         self.key.expected.add(row, expected);
         self.key.found.add(row, found);
         self.key.copies += found as u64;
+        self.key.expected_copies += expected.max(0) as u64;
         self.has_unequal_counts |= expected != found;
         self.has_expected_row |= expected > 0 && (found > 0 || self.last_upsert.is_some_and(|last| last.2 == Some(row)));
     }
@@ -131,7 +139,12 @@ impl Group {
             self.has_unequal_counts = true;
         }
 
+        if self.is_multiset {
+            return (self.key, self.has_unequal_counts);
+        }
+
         // If the result has several rows with the key, the target keeps the newest, which may be any.
+        self.key.expected_copies = self.key.expected_copies.min(1);
         let is_right = !self.has_unequal_counts || self.key.copies == 1 && self.has_expected_row;
         (self.key, !is_right && !self.has_several_splits)
     }
@@ -140,7 +153,7 @@ impl Group {
 /// What a round has found in a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
-    /// The keys of the result.
+    /// The keys of the result, or its rows if it has no key.
     pub rows: u64,
     /// Changes whenever a side does.
     pub sums: [u64; 2],
@@ -162,6 +175,8 @@ pub(super) enum Scope {
     All,
     /// The target may have other keys.
     ExpectedKeys,
+    /// It has no key. A whole row serves as one, and both sides must have it equally often.
+    Multiset,
 }
 
 /// Compares the rows in `sorter`. `earlier` has the suspects of the round before, if there was one; no other key becomes one.
@@ -169,7 +184,7 @@ pub(super) enum Scope {
 pub(super) fn compare(
     sorter: &mut Sorter,
     scopes: &[Scope],
-    mut earlier: Option<Records<'_, 8>>,
+    mut earlier: Option<Records<'_, 9>>,
     mut each: impl FnMut() -> Result<()>,
 ) -> Result<(Suspects, Vec<Totals>)> {
     let mut suspects = Suspects::default();
@@ -199,7 +214,7 @@ pub(super) fn compare(
 
         let Some((mut key, differs)) = now else { return Ok(()) };
         let totals = &mut totals[key.table];
-        totals.rows += u64::from(key.expected.row != 0);
+        totals.rows += key.expected_copies;
         totals.sums = [totals.sums[0].wrapping_add(key.expected.sum), totals.sums[1].wrapping_add(key.found.sum)];
 
         if let Some(before) = before {
@@ -207,7 +222,7 @@ pub(super) fn compare(
             key.stable_rounds = if before.found == key.found { before.stable_rounds + 1 } else { 0 };
         }
 
-        if differs && (is_first || before.is_some()) && (scopes[key.table] == Scope::All || key.expected.row != 0) {
+        if differs && (is_first || before.is_some()) && (scopes[key.table] != Scope::ExpectedKeys || key.expected.row != 0) {
             totals.suspects += 1;
             totals.unchanged += u64::from(key.stable_rounds > 0);
             suspects.push(key.encode())?;
@@ -223,7 +238,8 @@ pub(super) fn compare(
             if let Some(done) = current.take_if(|group| (group.key.table, group.key.key) != (table, key)) {
                 judge(Some(done))?;
             }
-            let new = || Group { key: Suspect { table, key, ..Suspect::default() }, ..Group::default() };
+            let is_multiset = scopes[table] == Scope::Multiset;
+            let new = || Group { key: Suspect { table, key, ..Suspect::default() }, is_multiset, ..Group::default() };
             current.get_or_insert_with(new).add(row, Mark::decode(mark));
         }
         each()

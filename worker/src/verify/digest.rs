@@ -13,6 +13,8 @@ use tiderace_engine::sync::lock;
 use twox_hash::XxHash3_64;
 
 use super::columns::Column;
+use super::key_log::KeyLog;
+use super::selection::SharedKey;
 use super::sorter::Sorter;
 use crate::output::result_table::formatters;
 
@@ -72,6 +74,9 @@ pub(super) struct Collector {
     /// Indexes into `columns`.
     pub key: Vec<usize>,
     pub sorter: Arc<Mutex<Sorter>>,
+    /// Set if the keys go to `key_log`.
+    pub shared_key: Option<Arc<SharedKey>>,
+    pub key_log: Arc<Mutex<KeyLog>>,
     /// The hashes of the rows whose values are kept, ascending.
     pub wanted: Arc<[u64]>,
     pub kept: Arc<Mutex<HashMap<u64, Vec<Cell>>>>,
@@ -128,8 +133,14 @@ impl Digester {
 
         // Zero stands for no row.
         let hash = |row: usize| (rows[row][0] ^ rows[row][1]).max(1);
-        let record = |row: usize| [collector.table as u64, keys[row][0] ^ keys[row][1], hash(row), mark(row).encode()];
+        let key_hash = |row: usize| keys[row][0] ^ keys[row][1];
+        let record = |row: usize| [collector.table as u64, key_hash(row), hash(row), mark(row).encode()];
         lock(&collector.sorter).extend((0..count).map(record))?;
+
+        if let Some(shared) = &collector.shared_key {
+            let encoded = shared.encode(&columns).map_err(failed)?;
+            lock(&collector.key_log).add(collector.table, &encoded, key_hash)?;
+        }
 
         let is_wanted = |row: &usize| {
             let is_delete = matches!(mark(*row), Mark::Upsert { is_delete: true, .. });

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use tiderace_engine::batch::DeltaBatch;
+use tiderace_engine::connect::key_selection::KeySelection;
 use tiderace_engine::connect::values::ValuesSource;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
@@ -15,32 +16,34 @@ use tiderace_engine::runtime::{Job, JobProgress, RunOptions};
 use tiderace_node::job::connector_status::Waits;
 
 use super::digest::{Collector, Digester};
-use super::job::{Planned, VerifiedJob};
+use super::job::{Declaration, Planned, VerifiedJob};
 use super::session::{Session, Stall, temporary_failed};
 use super::sources;
 use super::tables::{Table, listed_nodes, sink_nodes, upstream};
+use super::target::Target;
 use crate::output::progress::counted;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-type Wanted<'a> = (&'a Table, &'a Collector);
+type Wanted<'a> = (&'a Target<'a>, &'a Collector);
 
 /// Returns the number of each recomputed table's collector, and how many rows were rejected on the way to it.
 pub(super) fn read(
     session: &Session<'_>,
     job: &VerifiedJob<'_>,
     tables: &[Wanted<'_>],
-) -> Result<Vec<(usize, u64)>, Diagnostics> {
-    let (recomputed, listed): (Vec<Wanted<'_>>, Vec<Wanted<'_>>) = tables.iter().partition(|(table, _)| table.is_recomputed);
-    let mut rejected = Vec::new();
+) -> Result<BTreeMap<usize, u64>, Diagnostics> {
+    let (recomputed, listed): (Vec<Wanted<'_>>, Vec<Wanted<'_>>) =
+        tables.iter().partition(|(target, _)| target.table.is_recomputed);
+    let mut rejected = BTreeMap::new();
     if !recomputed.is_empty() {
         let planned = job.plan()?;
         let progress = run(session, &planned, bounded_graph(&planned, &recomputed)?)?;
         let sinks = sink_nodes(&planned.plan.graph);
-        for (table, collector) in &recomputed {
+        for (Target { table, .. }, collector) in &recomputed {
             let nodes = upstream(&planned.plan.graph, &sinks[table.name.as_str()]);
             let counts = nodes.iter().flat_map(|at| &progress.nodes[*at].rejected).map(|(_, rows)| rows);
-            rejected.push((collector.table, counts.sum()));
+            rejected.insert(collector.table, counts.sum());
         }
     }
 
@@ -75,7 +78,9 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
     let sinks = sink_nodes(&planned.plan.graph);
     let mut graph = planned.plan.graph.clone();
     let mut taps = Vec::new();
-    for (table, collector) in tables {
+    let mut selections = BTreeMap::<usize, Option<KeySelection>>::new();
+    for (Target { table, selection, .. }, collector) in tables {
+        let first = taps.len();
         for at in sinks.get(table.name.as_str()).ok_or_else(|| changed(table))? {
             let node = &mut graph.nodes[*at];
             let collector = (*collector).clone();
@@ -84,6 +89,16 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
             node.inputs = inputs.map(|from| Input { from, port: PORT_MAIN, route: Route::Local }).collect();
             node.role = Role::Operator(Arc::new(move |_| Ok(Box::new(Tap(Digester::new(&collector))))));
             taps.push(*at);
+        }
+
+        // A source that several tables share must deliver the rows of each.
+        let own = selection.as_ref().map(|selection| &selection.of_source);
+        for at in upstream(&graph, &taps[first..]).into_iter().filter(|at| graph.nodes[*at].inputs.is_empty()) {
+            let keys = match selections.get(&at) {
+                Some(others) => others.as_ref().zip(own).and_then(|(others, own)| others.union(own)),
+                None => own.cloned(),
+            };
+            selections.insert(at, keys);
         }
     }
 
@@ -96,7 +111,12 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
         } else if let Role::Source(spec) = &mut node.role
             && let Some(table) = planned.source(&node.name, &spec.source)
         {
-            if let Some(bounded) = sources::read_once(table, &spec.source).map_err(Diagnostic::internal)? {
+            let mut bounded = sources::read_once(table, &spec.source).map_err(Diagnostic::internal)?;
+            if let Some(keys) = selections.remove(&at).flatten() {
+                let own = || Declaration { schema: spec.source.planned().schema(), ..table.clone() };
+                bounded = Some(sources::with_keys(bounded.unwrap_or_else(own), keys));
+            }
+            if let Some(bounded) = bounded {
                 spec.source = bounded.into_source()?;
             }
             // One table's snapshot must not wait for the event time of another.
@@ -152,7 +172,7 @@ fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> 
     let pinned = job.pin_checkpoint()?;
     let sinks = sink_nodes(&pinned.plan.graph);
     let mut digesters = BTreeMap::new();
-    for (table, collector) in tables {
+    for (Target { table, .. }, collector) in tables {
         let nodes = listed_nodes(&pinned.plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
         digesters.extend(nodes.into_iter().map(|node| (node, Digester::new(collector))));
     }

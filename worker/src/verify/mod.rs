@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! job ─▶ tables ─┬─ expected: recomputed, or from a checkpoint ─┬─▶ digest ─▶ sorter ─▶ compare ─▶ rounds ─▶ report
-//!                └─ target: read as a source ───────────────────┘
+//!                └─ target: read as a source ───────────────────┘      └─▶ key_log ─▶ selection: the keys of the next round
 //! ```
 
 mod columns;
@@ -10,9 +10,11 @@ mod compare;
 mod digest;
 mod expected;
 mod job;
+mod key_log;
 mod metrics;
 mod report;
 mod rounds;
+mod selection;
 mod session;
 mod sorter;
 mod sources;

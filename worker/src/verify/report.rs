@@ -51,8 +51,9 @@ impl Difference {
         let key = Vec::from_iter(self.key.iter().map(|(name, text)| format!("{name} = {}", value(text))));
         let columns =
             self.columns.iter().map(|(name, expected, found)| format!("{name} is {}, not {}", value(found), value(expected)));
-        let details =
-            Vec::from_iter(columns.chain((self.copies > 1).then(|| format!("the target has it {} times", self.copies))));
+        let has_count = self.copies > u64::from(self.kind != Kind::Missing);
+        let count = has_count.then(|| format!("the target has it {}", counted(self.copies, "time")));
+        let details = Vec::from_iter(columns.chain(count));
         let colon = if details.is_empty() { "" } else { ": " };
         format!("{:<9}  {}{colon}{}", self.kind.name(), key.join(", "), details.join("; "))
     }

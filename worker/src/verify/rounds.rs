@@ -12,7 +12,9 @@ use super::compare::{self, Scope, Suspect, Suspects, Totals};
 use super::digest::Collector;
 use super::expected;
 use super::job::VerifiedJob;
+use super::key_log::KeyLog;
 use super::report::{Difference, TableReport};
+use super::selection;
 use super::session::Session;
 use super::sorter::Sorter;
 use super::target::Target;
@@ -94,22 +96,17 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
     let mut wanted: Vec<Vec<Suspect>> = vec![Vec::new(); chosen.len()];
     loop {
         let sorter = Arc::new(Mutex::new(Sorter::new(session.sorter_bytes())));
+        let key_log = Arc::<Mutex<KeyLog>>::default();
         let open = targets.iter().enumerate().filter_map(|(at, target)| Some((at, target.as_ref()?)));
-        let open = Vec::from_iter(open.map(|(at, target)| (target, collector(at, target, &sorter, &wanted[at]))));
-        let tables = Vec::from_iter(open.iter().map(|(target, collector)| (target.table, collector)));
-        for (table, rows) in expected::read(session, job, &tables)? {
-            reports[table].rejected = rows;
-        }
-
-        let mut scopes = vec![Scope::None; chosen.len()];
-        for (at, (target, collector)) in open.iter().enumerate() {
-            session.tick(|| format!("read {at} of {}", counted(open.len() as u64, "target")))?;
-            match target.read(session, collector) {
-                Ok(()) => scopes[collector.table] = target.table.scope,
-                Err(error) => reports[collector.table].fail(session, error),
+        let open = Vec::from_iter(open.map(|(at, target)| (target, collector(at, target, &sorter, &key_log, &wanted[at]))));
+        let scopes = match read_sides(session, job, &open, &mut reports) {
+            Err(errors) if open.iter().any(|(target, _)| target.selection.is_some()) => {
+                drop(open);
+                give_up_selections(session, &mut targets, &errors)?;
+                continue;
             }
-            session.check_signal()?;
-        }
+            scopes => scopes?,
+        };
 
         let earlier = suspects.as_mut().map(Suspects::read_all).transpose()?;
         let mut records = 0_u64;
@@ -124,7 +121,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
 
         let found = suspects.insert(found);
         let mut next = patience.after(&totals, &scopes);
-        for (_, Collector { table, .. }) in &open {
+        for (_, Collector { table, .. }) in open.iter().filter(|(target, _)| target.selection.is_none()) {
             reports[*table].rows = totals[*table].rows;
             reports[*table].unordered = totals[*table].unordered;
         }
@@ -153,9 +150,58 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             *target = None;
         }
 
+        let key_log = std::mem::take(&mut *lock(&key_log));
+        selection::choose(session, &mut targets, &totals, found, key_log)?;
+        // A round that reads only some keys can't tell that the others are at rest.
+        patience.has_load |= targets.iter().flatten().any(|target| target.selection.is_some());
+
         let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
         wanted = most_stable(found, chosen.len(), count)?;
     }
+}
+
+/// Feeds the collectors of one round. Returns how each table of `reports` can be compared.
+fn read_sides(
+    session: &Session<'_>,
+    job: &VerifiedJob<'_>,
+    open: &[(&Target<'_>, Collector)],
+    reports: &mut [TableReport],
+) -> Result<Vec<Scope>, Diagnostics> {
+    let tables = Vec::from_iter(open.iter().map(|(target, collector)| (*target, collector)));
+    let rejected = expected::read(session, job, &tables)?;
+
+    let mut scopes = vec![Scope::None; reports.len()];
+    for (at, (target, collector)) in open.iter().enumerate() {
+        let report = &mut reports[collector.table];
+        if let Some(rows) = rejected.get(&collector.table).filter(|_| target.selection.is_none()) {
+            report.rejected = *rows;
+        }
+
+        session.tick(|| format!("read {at} of {}", counted(open.len() as u64, "target")))?;
+        match target.read(session, collector) {
+            Ok(()) => scopes[collector.table] = target.table.scope,
+            Err(error) if target.selection.is_some() => return Err(error.into()),
+            Err(error) => report.fail(session, error),
+        }
+        session.check_signal()?;
+    }
+
+    Ok(scopes)
+}
+
+/// Lets all further rounds read whole tables, as a server may have refused a query for its keys or its length.
+fn give_up_selections(session: &Session<'_>, targets: &mut [Option<Target<'_>>], errors: &Diagnostics) -> Result<()> {
+    session.check_signal()?;
+    for error in &errors.0 {
+        session.say(&format!("reading whole tables, as a read of some keys has failed: {}: {}", error.code, error.message));
+    }
+
+    for target in targets.iter_mut().flatten() {
+        target.shared_key = None;
+        target.selection = None;
+    }
+
+    Ok(())
 }
 
 /// Waits between two rounds, and then until the job has committed the output that it had before. Sinks hold it back during a
@@ -182,12 +228,25 @@ fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
     Ok(Next::GiveUp)
 }
 
-fn collector(table: usize, target: &Target<'_>, sorter: &Arc<Mutex<Sorter>>, wanted: &[Suspect]) -> Collector {
+fn collector(
+    table: usize,
+    target: &Target<'_>,
+    sorter: &Arc<Mutex<Sorter>>,
+    key_log: &Arc<Mutex<KeyLog>>,
+    wanted: &[Suspect],
+) -> Collector {
     let mut rows = Vec::from_iter(wanted.iter().flat_map(|suspect| [suspect.expected.row, suspect.found.row]));
     rows.sort_unstable();
-    let columns = target.columns.clone();
-    let key = target.key.clone();
-    Collector { table, columns, key, sorter: sorter.clone(), wanted: rows.into(), kept: Arc::default() }
+    Collector {
+        table,
+        columns: target.columns.clone(),
+        key: target.key.clone(),
+        sorter: sorter.clone(),
+        shared_key: target.shared_key.clone(),
+        key_log: key_log.clone(),
+        wanted: rows.into(),
+        kept: Arc::default(),
+    }
 }
 
 /// For each table, the `count` suspects that are most likely to be reported.

@@ -1,6 +1,7 @@
 //! Which sources can tell the rows that the job has from them, and with which options they read those once.
 
 use arrow::datatypes::SchemaRef;
+use tiderace_engine::connect::key_selection::KeySelection;
 use tiderace_engine::connect::{Options, SourceRef, UNCHANGED};
 
 use super::job::Declaration;
@@ -22,6 +23,16 @@ pub(super) const LAKE_SKIPPING: &[&str] = &[
 
 pub(super) fn is_capture(table: &Declaration) -> bool {
     table.connector_name().ends_with("-cdc")
+}
+
+/// Whether it can be asked for the rows of some keys.
+pub(super) fn selects_keys(table: &Declaration) -> bool {
+    matches!(table.connector_name(), "jdbc" | "mysql-cdc" | "postgres-cdc")
+}
+
+/// `table` must end by itself.
+pub(super) fn with_keys(table: Declaration, keys: KeySelection) -> Declaration {
+    Declaration { options: table.options.with_selected_keys(keys), ..table }
 }
 
 /// Whether it is told to start within a log, so that the target may have rows from before.

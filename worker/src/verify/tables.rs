@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{FieldRef, SchemaRef};
 use tiderace_engine::connect::SourceRef;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::JobPlan;
@@ -28,6 +28,8 @@ pub(super) struct Table {
     pub written: SchemaRef,
     /// Otherwise its rows are listed by a checkpoint.
     pub is_recomputed: bool,
+    /// The source's column for each written column of the key that passes through, if that source can be asked for keys.
+    pub origins: BTreeMap<usize, FieldRef>,
     pub scope: Scope,
     /// The tables whose resynchronization repairs it.
     pub resynchronized: Vec<String>,
@@ -152,7 +154,8 @@ fn table(
     };
 
     let keeps_last_row = matches!(&plan.graph.nodes[nodes[0]].role, Role::Sink(spec) if spec.sink.capabilities().stores_by_key);
-    if declaration.primary_key.is_empty() || !keeps_last_row {
+    let is_keyless_copy = declaration.primary_key.is_empty() && declaration.options.copy().is_some();
+    if !is_keyless_copy && (declaration.primary_key.is_empty() || !keeps_last_row) {
         return Err("it has no primary key by which rows are replaced".to_owned());
     }
 
@@ -191,13 +194,28 @@ fn table(
     let is_partial =
         sources.iter().any(|(table, source)| !source.capabilities().is_append_only && sources::starts_midstream(table));
 
+    let scope = match (is_keyless_copy, is_partial) {
+        (true, _) => Scope::Multiset,
+        (false, true) => Scope::ExpectedKeys,
+        (false, false) => Scope::All,
+    };
+
+    let mut origins = BTreeMap::new();
+    if let ([sink], [(source, _)], None) = (nodes, sources.as_slice(), &obstacle)
+        && sources::selects_keys(source)
+    {
+        let key = declaration.primary_key.iter().filter_map(|at| written.index_of(declaration.schema.field(*at).name()).ok());
+        origins.extend(key.filter_map(|at| Some((at, plan.column_origin(*sink, at)?))));
+    }
+
     Ok(Table {
         name: name.to_owned(),
         declaration: declaration.clone(),
         store,
         written,
         is_recomputed: obstacle.is_none(),
-        scope: if is_partial { Scope::ExpectedKeys } else { Scope::All },
+        origins,
+        scope,
         resynchronized,
     })
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use tiderace_engine::connect::{CoreInit, JobRun, Options, RunFlags, SourceEvent, SourcePoll, SourceRef};
+use tiderace_engine::connect::{CoreInit, JobRun, Options, RunFlags, ScanHints, SourceEvent, SourcePoll, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::CoreId;
 
@@ -13,8 +13,9 @@ use super::columns::{Column, Store};
 use super::compare::Scope;
 use super::digest::{Collector, Digester};
 use super::job::Declaration;
+use super::selection::{Selection, SharedKey};
 use super::session::{Session, Stall};
-use super::sources::{LAKE_SKIPPING, LAKE_STREAMING};
+use super::sources::{self, LAKE_SKIPPING, LAKE_STREAMING};
 use super::tables::Table;
 use crate::output::progress::counted;
 
@@ -25,8 +26,12 @@ const IDLE_PAUSE: Duration = Duration::from_millis(1);
 pub(super) struct Target<'t> {
     pub table: &'t Table,
     pub columns: Arc<[Column]>,
-    /// Indexes into `columns`.
+    /// Indexes into `columns`. Without a primary key, it has all.
     pub key: Vec<usize>,
+    /// `None` if every round reads all rows.
+    pub shared_key: Option<Arc<SharedKey>>,
+    /// Set if this round needs only the rows of some keys.
+    pub selection: Option<Selection>,
     /// The columns whose stored values can't be predicted.
     left_out: Vec<String>,
 }
@@ -73,12 +78,19 @@ impl<'t> Target<'t> {
             })
         };
 
-        Ok(Self {
-            table,
-            key: declared.primary_key.iter().map(key_column).collect::<Result<_>>()?,
-            columns: columns.into(),
-            left_out,
-        })
+        let key: Vec<usize> = match table.scope {
+            Scope::Multiset => (0..columns.len()).collect(),
+            Scope::None | Scope::All | Scope::ExpectedKeys => {
+                declared.primary_key.iter().map(key_column).collect::<Result<_>>()?
+            }
+        };
+        if key.is_empty() {
+            let message = format!("the target may change the values of all columns of `{}`", table.name);
+            return Err(Diagnostic::new(Code::UnsupportedSchema, message).hint("give the target's columns the source's types"));
+        }
+
+        let shared_key = SharedKey::of(table, &columns, &key);
+        Ok(Self { table, columns: columns.into(), key, shared_key, selection: None, left_out })
     }
 
     pub fn notes(&self) -> Vec<String> {
@@ -86,7 +98,9 @@ impl<'t> Target<'t> {
             self.left_out.iter().map(|name| format!("column `{name}` is not compared, as the target may change its values"));
         let extra = "extra keys are not reported, as a source starts within its log";
         let listed = "it is compared with the job's checkpoint, not with the sources";
+        let keyless = "it has no key, so updates and deletes reach the target only with its next load";
         let mut notes = Vec::from_iter(columns);
+        notes.extend((self.table.scope == Scope::Multiset).then(|| keyless.to_owned()));
         notes.extend((self.table.scope == Scope::ExpectedKeys).then(|| extra.to_owned()));
         notes.extend((!self.table.is_recomputed).then(|| listed.to_owned()));
         notes
@@ -107,9 +121,23 @@ impl<'t> Target<'t> {
         }
 
         let name = declared.name.clone();
-        let primary_key = self.key.clone();
-        Declaration { name, options, schema, physical, metadata: Vec::new(), primary_key, partitioned_by: Vec::new() }
-            .into_source()
+        let primary_key = if self.table.scope == Scope::Multiset { Vec::new() } else { self.key.clone() };
+        let table =
+            Declaration { name, options, schema, physical, metadata: Vec::new(), primary_key, partitioned_by: Vec::new() };
+
+        match (&self.selection, self.table.store) {
+            (Some(selection), Store::Postgres | Store::MySql) => {
+                sources::with_keys(table, selection.of_target.clone()).into_source()
+            }
+            (Some(selection), Store::Lake) => {
+                let source = table.into_source()?;
+                let mut hints = ScanHints::default();
+                hints.filter = selection.of_target.filter();
+                let hinted = source.capabilities().pushdown.map(|pushdown| pushdown.with_hints(&hints)).transpose()?;
+                Ok(hinted.flatten().unwrap_or(source))
+            }
+            (None, _) | (_, Store::Topic) => table.into_source(),
+        }
     }
 
     pub fn read(&self, session: &Session<'_>, collector: &Collector) -> Result<()> {

@@ -226,9 +226,9 @@ impl<'a> Launch<'a> {
 
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, restarts, resumed);
-        if matches!(outcome, Outcome::Failed(_))
+        if let Outcome::Failed(failure) = &outcome
             && !supervisor.is_stopping
-            && let Some(why) = &restarts.after_failure(&self.plan)
+            && let Some(why) = &restarts.after_failure(&self.plan, failure)
         {
             console.info(why);
         }

@@ -242,6 +242,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::ChangesGone, Elsewhere("engine/connectors/postgres/tests/scenarios/capture.txt", "TR-3272")),
     (Code::CapturedTableChanged, Elsewhere("engine/connectors/postgres/tests/scenarios/capture.txt", "TR-3273")),
     (Code::CommitMismatch, Elsewhere("engine/connectors/postgres/tests/it/commit.rs", "Code::CommitMismatch")),
+    (Code::TableRefused, Elsewhere("worker/tests/it/workers/database_tables.rs", "TR-3275")),
     (Code::TableUnsupported, Elsewhere("engine/connectors/lake/tests/it/delta/refusals.rs", "TR-3300")),
     (Code::TableChanged, Elsewhere("engine/connectors/lake/tests/it/sources/commits.rs", "TR-3301")),
     (Code::SnapshotGone, Elsewhere("engine/connectors/lake/tests/it/sources/commits.rs", "TR-3302")),

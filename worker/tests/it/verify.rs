@@ -117,6 +117,40 @@ fn values_are_compared_as_the_target_stores_them() {
     assert_eq!(columns, ["at", "c", "j", "u", "x"]);
 }
 
+#[test]
+fn later_rounds_keep_the_suspects_that_a_source_cannot_be_asked_for() {
+    let server = Server::start();
+    let site = Site::new();
+    server.run(
+        "sql",
+        "CREATE TABLE t (id int PRIMARY KEY, at timestamp); ALTER TABLE t REPLICA IDENTITY FULL;
+         INSERT INTO t SELECT n, TIMESTAMP '2026-01-01 00:00:00.25' + n * INTERVAL '1 s' FROM generate_series(1, 9) n;
+         CREATE TABLE one (id int PRIMARY KEY); CREATE TABLE two (LIKE one INCLUDING ALL);
+         CREATE TABLE shifted (LIKE one INCLUDING ALL); CREATE TABLE seconds (at timestamp(0) PRIMARY KEY)",
+    );
+
+    let statements = [
+        captured(&server, "t", "id INT, at TIMESTAMP(0)"),
+        ["one", "two", "shifted"].map(|name| target(&server, name, "id INT, PRIMARY KEY (id) NOT ENFORCED")).concat(),
+        target(&server, "seconds", "at TIMESTAMP(0), PRIMARY KEY (at) NOT ENFORCED"),
+        "INSERT INTO one SELECT id FROM t; INSERT INTO two SELECT id FROM t; INSERT INTO shifted SELECT id + 100 FROM t;
+         INSERT INTO seconds SELECT at FROM t;"
+            .to_owned(),
+    ];
+    let _job = start(&site, &server, &statements.concat(), "count(*) = 9 * 9 * 9 * 9 FROM one, two, shifted, seconds");
+    server.run(
+        "sql",
+        "DELETE FROM one WHERE id = 1; DELETE FROM two WHERE id = 2; DELETE FROM shifted WHERE id = 103;
+         DELETE FROM seconds WHERE at = '2026-01-01 00:00:04'",
+    );
+
+    // A truncated key, a computed one, and tables that need different rows of one source.
+    for tables in ["seconds", "shifted", "one two", "one shifted"] {
+        let expected = Vec::from_iter(tables.split(' ').map(|table| format!("{table} different 1 0 0")));
+        assert_eq!(summary(&verify(&site, &format!("{tables} --wait 1ms"), 1)), expected);
+    }
+}
+
 #[cfg(feature = "full")]
 #[test]
 fn a_copied_database_is_compared_with_its_source() {

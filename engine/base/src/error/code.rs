@@ -148,6 +148,7 @@ codes! {
     ChangesGone = 3272, User, "Required changes are no longer in the database";
     CapturedTableChanged = 3273, User, "Captured table was truncated, dropped or altered";
     CommitMismatch = 3274, User, "Database and checkpoint disagree on the last commit";
+    TableRefused = 3275, User, "Target refused a table of a copied database";
     TableUnsupported = 3300, User, "Lake table uses an unsupported feature";
     TableChanged = 3301, User, "Lake table was replaced or changed incompatibly";
     SnapshotGone = 3302, User, "Snapshot is not in the lake table";

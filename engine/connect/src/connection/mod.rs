@@ -6,10 +6,12 @@
 //! | `retry` | tells outages from other faults, and waits them out |
 //! | `socket`, `batching` | a TCP stream that can be cancelled; reads of many small messages |
 //! | `capture` | the reader in front of a thread that captures changes |
+//! | `read_ahead` | reads a large table over several connections |
 
 mod batching;
 pub mod capture;
 mod monitor;
+pub mod read_ahead;
 mod retry;
 mod socket;
 

@@ -1,5 +1,7 @@
 //! The schema of a table that exists in an external system.
 
+use std::collections::BTreeMap;
+
 use arrow::datatypes::SchemaRef;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +18,7 @@ pub type List = fn(&Options) -> Result<Vec<ListedTable>>;
 
 /// Tells what has become of each of these tables of the database that the options name. It does I/O, like [`Describe`].
 #[doc(hidden)]
-pub type History = fn(&Options, &[ReadTable<'_>]) -> Result<Vec<TableChange>>;
+pub type History = fn(&Options, &[ReadTable<'_>]) -> Result<Vec<TableHistory>>;
 
 /// A table that a source has been reading.
 #[derive(Clone, Debug)]
@@ -30,6 +32,23 @@ pub struct ReadTable<'a> {
     pub position: &'a Position,
 }
 
+/// One result of a [`History`].
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct TableHistory {
+    /// What has happened to the table.
+    pub change: TableChange,
+    /// The value that all earlier rows have in each column that it has [gained](TableChange::Extended), as the server prints it.
+    /// The others are NULL.
+    pub defaults: BTreeMap<String, String>,
+}
+
+impl From<TableChange> for TableHistory {
+    fn from(change: TableChange) -> Self {
+        Self { change, defaults: BTreeMap::new() }
+    }
+}
+
 /// What has happened to a table since a position, apart from logged changes of rows. The greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -39,7 +58,7 @@ pub enum TableChange {
     Unknown,
     /// It is the same table.
     Kept,
-    /// It has gained columns that are NULL in all earlier rows, and its source has read none of their values.
+    /// It has gained columns that are constant in all earlier rows, and its source has read none of their values.
     Extended,
     /// It has its rows, but their values may have changed.
     Rewritten,

@@ -1,5 +1,7 @@
 //! From a table's `WITH` clause to its connector: options, secrets and the registry of connectors.
 
+#[doc(hidden)]
+pub mod column_type;
 pub mod connectors;
 pub mod description;
 pub mod edits;

@@ -11,6 +11,7 @@ use super::secrets::{self, Secrets};
 use super::table_options::{is_of_record_format, unknown_option};
 use crate::connect::Connectors;
 use crate::connect::copy::CopyOptions;
+use crate::connect::key_selection::KeySelection;
 use crate::error::{Code, Diagnostic, Result, Span};
 
 /// The type of an option's value, for its check and for the reference.
@@ -122,6 +123,7 @@ pub struct Options {
     connectors: Connectors,
     settings: BTreeMap<String, String>,
     copy: Option<Arc<CopyOptions>>,
+    keys: Option<Arc<KeySelection>>,
 }
 
 /// A value and its span.
@@ -202,6 +204,20 @@ impl Options {
     #[doc(hidden)]
     pub fn copy(&self) -> Option<&Arc<CopyOptions>> {
         self.copy.as_ref()
+    }
+
+    /// Sets [`Self::selected_keys`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_selected_keys(self, keys: KeySelection) -> Self {
+        Self { keys: Some(Arc::new(keys)), ..self }
+    }
+
+    /// Set if a source that ends needs to deliver only the rows of some keys.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn selected_keys(&self) -> Option<&Arc<KeySelection>> {
+        self.keys.as_ref()
     }
 
     /// Whether `key` is given, without marking it as read.

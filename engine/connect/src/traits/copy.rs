@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiderace_base::sync::lock;
@@ -25,12 +26,17 @@ pub struct CopyOptions {
     pub follows_changes: bool,
     /// Upserts go to the sink as they are, so the job keeps no rows.
     pub is_stateless: bool,
+    /// The copy has other tables, which go on if this one is paused.
+    pub has_other_tables: bool,
     /// How many loads in a row were paused before their end.
     pub failed_loads: u32,
     /// `None` if a bad value rejects its row.
     pub replaced_values: Option<ReplacedValues>,
     /// The target's own types for some columns of text, by name.
     pub column_types: BTreeMap<String, String>,
+    /// See [`TableHistory::defaults`](crate::connect::TableHistory::defaults). The source puts them into earlier changes, and the
+    /// sink into the target's rows.
+    pub defaults: BTreeMap<String, String>,
 }
 
 impl CopyOptions {
@@ -39,6 +45,34 @@ impl CopyOptions {
     pub fn pauses(&self) -> bool {
         self.can_reload && self.follows_changes
     }
+
+    /// Whether the table is paused if its target refuses it.
+    #[must_use]
+    pub fn pauses_when_refused(&self) -> bool {
+        self.pauses() && self.has_other_tables
+    }
+
+    /// The value that a target's rows need in a column that it adds. A boolean is `true` or `false`.
+    #[must_use]
+    pub fn default_of(&self, column: &Field) -> Option<String> {
+        let value = self.defaults.get(column.name())?;
+        let is_boolean = *column.data_type() == DataType::Boolean;
+        Some(if is_boolean { (!matches!(value.as_str(), "f" | "0")).to_string() } else { value.clone() })
+    }
+
+    /// The same as the end of a column's definition in a database. `quote` makes a literal of a text.
+    pub fn default_clause(&self, column: &Field, quote: impl Fn(&str) -> String) -> Option<String> {
+        let value = self.default_of(column)?;
+        let is_bare = *column.data_type() == DataType::Boolean || column.data_type().is_numeric() && is_number(&value);
+        Some(format!(" DEFAULT {}", if is_bare { value } else { quote(&value) }))
+    }
+}
+
+/// Whether it is a plain decimal number, which all databases read alike.
+#[must_use]
+pub fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    digits.splitn(2, '.').all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// The values that the target can't hold, besides those that their column's type lacks.
@@ -146,7 +180,7 @@ impl CopiedTable {
         let new = || TableState { began_ms: now_ms(), loaded_ms: is_loaded.then(now_ms), ..TableState::default() };
         let state = TableState::read(position).unwrap_or_else(new);
         *lock(&self.report) = Report { state: Some(state.clone()), ..Report::default() };
-        Tracker { table: self.clone(), state, delivered: None }
+        Tracker { table: self.clone(), state, delivered: None, has_warned: false }
     }
 
     /// `None` unless this process reads the table.
@@ -187,21 +221,11 @@ pub struct Tracker {
     state: TableState,
     /// `None` before the run's first delivery.
     delivered: Option<TableState>,
+    /// Of replaced values.
+    has_warned: bool,
 }
 
 impl Tracker {
-    /// The table that it tracks.
-    #[must_use]
-    pub fn table(&self) -> &CopiedTable {
-        &self.table
-    }
-
-    /// As the next delivery will have it.
-    #[must_use]
-    pub fn state(&self) -> &TableState {
-        &self.state
-    }
-
     /// Whether the source must emit no more rows.
     #[must_use]
     pub fn is_paused(&self) -> bool {
@@ -244,9 +268,18 @@ impl Tracker {
         format!("the job to restart with the new columns of `{}`", self.table.name)
     }
 
-    /// Adds to [`TableState::replaced_values`].
-    pub fn count_replaced(&mut self, values: u64) {
-        self.state.replaced_values += values;
+    /// Adds to [`TableState::replaced_values`]. The values themselves stay out of the log.
+    pub fn count_replaced(&mut self, replaced: ReplacedCount) {
+        let Some(column) = replaced.first_column else { return };
+        self.state.replaced_values += replaced.count;
+        if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                hint =
+                    "'columns.as-text' copies a column as the server prints it; with 'on_error' in the hint, the row is rejected",
+                "column `{column}` of `{}` has a value that the target can't hold; such values become NULL, and NUL in a text U+FFFD",
+                self.table.name
+            );
+        }
     }
 
     /// Reports the state, and returns its entry if that has changed. `is_loaded`: the load has ended.
@@ -270,25 +303,20 @@ impl Tracker {
 #[derive(Debug, Default)]
 pub struct ReplacedCount {
     count: u64,
-    has_warned: bool,
+    first_column: Option<String>,
 }
 
 impl ReplacedCount {
-    /// A value in a row of this weight was replaced. The value itself stays out of the log.
-    pub fn add(&mut self, table: &str, column: &str, weight: i64) {
+    /// A value in a row of this weight was replaced.
+    pub fn add(&mut self, column: &str, weight: i64) {
         self.count += u64::from(weight > 0);
-        if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!(
-                hint =
-                    "'columns.as-text' copies a column as the server prints it; with 'on_error' in the hint, the row is rejected",
-                "column `{column}` of `{table}` has a value that the target can't hold; such values become NULL, and NUL in a text U+FFFD"
-            );
-        }
+        self.first_column.get_or_insert_with(|| column.to_owned());
     }
 
-    /// The count since the last call.
-    pub fn take(&mut self) -> u64 {
-        std::mem::take(&mut self.count)
+    /// Adds the values of later rows.
+    pub fn append(&mut self, later: Self) {
+        self.count += later.count;
+        self.first_column = self.first_column.take().or(later.first_column);
     }
 }
 
@@ -325,7 +353,7 @@ mod tests {
             tracker.pause("it was truncated".to_owned(), TableChange::Truncated, true);
             assert_eq!(restart_reason(std::slice::from_ref(&table), Duration::ZERO), None, "nothing was delivered");
             tracker.deliver(true);
-            assert!(!tracker.state().is_loaded());
+            assert!(!tracker.state.is_loaded());
             table
         };
 

@@ -12,6 +12,8 @@ pub mod exactly_once;
 pub mod gtid;
 pub mod hints;
 pub mod history;
+#[doc(hidden)]
+pub mod key_selection;
 pub mod known_target;
 #[doc(hidden)]
 pub mod log_progress;
@@ -25,6 +27,8 @@ pub mod row_times;
 pub mod run;
 pub mod sink;
 pub mod source;
+#[doc(hidden)]
+pub mod table_refusal;
 
 use crate::ids::CoreId;
 

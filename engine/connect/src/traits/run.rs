@@ -1,15 +1,17 @@
 //! The run context passed to sources and sinks, and the status that they report.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use tiderace_base::sync::lock;
 use twox_hash::XxHash3_64;
 
-use crate::connect::{Position, WriteHistory};
-use crate::error::{Diagnostic, RefusedRecord, Result};
+use crate::connect::{Position, TableRefusal, WriteHistory};
+use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 
 /// Whether a job is ending.
 pub trait RunFlags: fmt::Debug + Send + Sync {
@@ -21,6 +23,10 @@ pub trait RunFlags: fmt::Debug + Send + Sync {
     /// Names the row that a sink is about to fail on.
     #[doc(hidden)]
     fn note_cause(&self, _row: RefusedRecord) {}
+
+    /// Ends the run with this error, unless it has failed already.
+    #[doc(hidden)]
+    fn end_with(&self, _failure: Diagnostic) {}
 }
 
 /// Copies a worker's checkpoint directory to an object store, or to other workers.
@@ -60,10 +66,14 @@ pub struct JobRun {
     pub prefers_latency: bool,
     is_new_target: bool,
     is_resync: bool,
+    /// Shared by all tables of the run.
+    filled_targets: Arc<Mutex<BTreeSet<String>>>,
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,
     skips_bad_records: bool,
     takes_refused_rows: bool,
+    /// The sink's name, if it [may be paused](crate::connect::SinkCapabilities::may_be_paused).
+    pausable_sink: Option<String>,
     mirror: Option<Arc<dyn FileMirror>>,
     flags: Option<Arc<dyn RunFlags>>,
     worker: usize,
@@ -180,6 +190,27 @@ impl JobRun {
         }
     }
 
+    /// Enables [`Self::refuse_table`] for a sink of this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_pausable_sink(self, name: Option<&str>) -> Self {
+        Self { pausable_sink: name.map(str::to_owned), ..self }
+    }
+
+    /// Call it before failing because the target can't hold the sink's table. If that may be paused, the run ends with TR-3275 instead.
+    #[doc(hidden)]
+    pub fn refuse_table(&self, reason: &str) {
+        let (Some(sink), Some(checkpoints), Some(flags)) = (&self.pausable_sink, &self.checkpoints, &self.flags) else { return };
+        match TableRefusal::store(checkpoints, reason).and_then(|is_new| self.persist_files().map(|()| is_new)) {
+            Ok(false) => {}
+            Ok(true) => {
+                let error = Diagnostic::new(Code::TableRefused, format!("the target of `{sink}` has refused it: {reason}"));
+                flags.end_with(error.hint("the job goes on without that table, and a warning says how to bring it back"));
+            }
+            Err(error) => flags.end_with(error),
+        }
+    }
+
     /// The position of a sink table among those with the same target, and their number.
     #[must_use]
     pub fn rank_at_target(&self, table: &str) -> (usize, usize) {
@@ -222,6 +253,34 @@ impl JobRun {
     #[must_use]
     pub fn is_resync(&self) -> bool {
         self.is_resync
+    }
+
+    /// Whether it is a [resynchronization](Self::is_resync) of a job that has run before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reload(&self) -> bool {
+        self.is_resync && self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0)
+    }
+
+    /// Reports that a keyed target has rows before the job's first write. Sinks call it when they begin, which is before sources do.
+    #[doc(hidden)]
+    pub fn note_filled_target(&self, sink: &str, target: &str) {
+        tracing::warn!(
+            sink,
+            hint =
+                "if they are from an earlier copy of the same database table, start the job with --set resync=1 to replace them",
+            "{target} already has rows; keys that this job does not write stay in it"
+        );
+        if self.has_updates {
+            lock(&self.filled_targets).insert(target.to_owned());
+        }
+    }
+
+    /// The [filled](Self::note_filled_target) targets whose rows the job updates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn filled_targets(&self) -> Vec<String> {
+        lock(&self.filled_targets).iter().cloned().collect()
     }
 
     /// `None` if nothing links the run to earlier ones: the job has neither checkpoints nor a UID.

@@ -136,6 +136,9 @@ pub struct SinkCapabilities<'a> {
     /// Whether its commits may [store dead letters](crate::connect::refusals::Refusals::store).
     #[doc(hidden)]
     pub stores_refused_rows: bool,
+    /// Whether the job [goes on without it](JobRun::refuse_table) if its target refuses the table.
+    #[doc(hidden)]
+    pub may_be_paused: bool,
     /// Whether programs can commit with [`Sink::commit`], which names no checkpoint.
     pub(crate) commits_without_version: bool,
 }

@@ -8,6 +8,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use crate::client::{Attempt, Connection, Fault, START_OVER, Server, identifier, literal};
 use crate::column::Column;
 use crate::gtid::GtidSet;
+use crate::jdbc::selection;
 use crate::key::{Index, Order};
 use crate::options::{ALLOW_CASCADES, Settings, Start};
 use crate::rows::Form;
@@ -160,15 +161,17 @@ impl Description {
             column.form().ok_or_else(|| refuse(&why, "convert the column to utf8mb4, or don't read it"))
         };
         let forms = columns.iter().map(form).collect::<Attempt<_>>()?;
+        let read = &columns[..settings.columns.len()];
+        let selected = settings.selected_keys.as_ref().and_then(|keys| selection::condition(keys, read, settings.zone));
         let description = Self { columns, forms, lists, ..Self::default() };
         Ok(match index {
-            Some(index) => description.ordered_by(index, key),
+            Some(index) => description.ordered_by(index, key, selected),
             None => description,
         })
     }
 
-    /// `key` has the columns of the index.
-    fn ordered_by(mut self, index: Index, key: Vec<Column>) -> Self {
+    /// `key` has the columns of the index. `selected` is the condition for the rows to read, unless all are.
+    fn ordered_by(mut self, index: Index, key: Vec<Column>, selected: Option<String>) -> Self {
         let mut forms = self.forms.to_vec();
         let mut cells = Vec::new();
         for column in key {
@@ -182,7 +185,7 @@ impl Description {
             cells.push((column, cell, forms[cell]));
         }
 
-        Self { forms: forms.into(), order: Order::new(index, cells), ..self }
+        Self { forms: forms.into(), order: Order::new(index, cells, selected), ..self }
     }
 
     /// The columns of a [`Row`](crate::rows::Row).

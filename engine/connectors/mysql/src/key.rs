@@ -65,6 +65,7 @@ impl Index {
 }
 
 /// A column of the key, in a [`Row`].
+#[derive(Clone)]
 struct Part {
     column: Column,
     /// For an `ENUM` or a `SET`, that of its number, by which an index orders it.
@@ -118,17 +119,19 @@ impl Part {
 }
 
 /// The order of a snapshot.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Order {
     index: String,
     parts: Vec<Part>,
+    /// The condition for the rows to read, unless all are.
+    selected: Option<String>,
     /// Whether the server may have to sort a chunk, as it can't tell that the index has this order.
     pub needs_sort: bool,
 }
 
 impl Order {
     /// `cells` has the column of each part of the index, with its cell and that cell's form.
-    pub fn new(index: Index, cells: Vec<(Column, usize, Form)>) -> Self {
+    pub fn new(index: Index, cells: Vec<(Column, usize, Form)>, selected: Option<String>) -> Self {
         let needs_sort = index.parts.iter().any(|part| part.is_prefix) || cells.iter().any(|(column, ..)| column.has_labels());
         // Stored positions in an index that only descends are from reading it backwards.
         let is_backwards = !needs_sort && index.parts.iter().all(|part| part.is_descending);
@@ -138,7 +141,7 @@ impl Order {
             form,
             is_descending: part.is_descending && !is_backwards,
         };
-        Self { parts: index.parts.iter().zip(cells).map(part).collect(), index: index.name, needs_sort }
+        Self { parts: index.parts.iter().zip(cells).map(part).collect(), index: index.name, selected, needs_sort }
     }
 
     /// See [`crate::offset::TableOffset::order`].
@@ -177,23 +180,57 @@ impl Order {
         })
     }
 
+    /// A condition: that a row is after `last`, and is one to read.
+    fn is_unread(&self, last: Option<&Key>) -> String {
+        let is_after = self.is_on(Side::After, last, false);
+        match &self.selected {
+            Some(selected) => format!("{is_after} AND {selected}"),
+            None => is_after,
+        }
+    }
+
     /// The query for a row that is about `rows` after `last`. A chunk that ends there has few rows to sort.
     pub fn select_end(&self, cells: &str, table: &str, last: Option<&Key>, rows: usize) -> String {
         let index = identifier(&self.index);
-        let is_after = self.is_on(Side::After, last, false);
-        format!("SELECT {cells} FROM {table} FORCE INDEX ({index}) WHERE {is_after} LIMIT {}, 1", rows - 1)
+        let is_unread = self.is_unread(last);
+        format!("SELECT {cells} FROM {table} FORCE INDEX ({index}) WHERE {is_unread} LIMIT {}, 1", rows - 1)
+    }
+
+    /// The key that is `rows` after `last`, unless it [needs a sort](Self::needs_sort). It waits at most a second for a lock.
+    pub fn find_end(&self, connection: &mut Connection, table: &str, last: Option<&Key>, rows: usize) -> Attempt<Option<Key>> {
+        connection.begin_query(&format!(
+            "SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ {} FROM {table} FORCE INDEX ({}) WHERE {} ORDER BY {} LIMIT {}, 1",
+            Vec::from_iter(self.parts.iter().map(|part| part.column.expression())).join(", "),
+            identifier(&self.index),
+            self.is_unread(last),
+            self.terms(),
+            rows - 1
+        ))?;
+
+        let mut row = Row::default();
+        let mut end = None;
+        while let Some(cells) = connection.next_row()? {
+            row.read(cells, self.parts.len())?;
+            end = Some(self.parts.iter().enumerate().map(|(at, part)| part.literal(row.cell(at).unwrap_or_default())).collect());
+        }
+        Ok(end)
+    }
+
+    /// Those of an `ORDER BY`.
+    fn terms(&self) -> String {
+        let term = |part: &Part| identifier(&part.column.name) + if part.is_descending { " DESC" } else { "" };
+        Vec::from_iter(self.parts.iter().map(term)).join(", ")
     }
 
     /// The query for the first rows after `last`, but none after `end`.
     pub fn select(&self, cells: &str, table: &str, last: Option<&Key>, end: Option<&Key>, rows: usize) -> String {
         let hint = if self.needs_sort { SORT_HINT } else { "" };
         let index = identifier(&self.index);
-        let is_after = self.is_on(Side::After, last, false);
+        let is_unread = self.is_unread(last);
         let is_through = self.is_on(Side::Before, end, true);
-        let term = |part: &Part| identifier(&part.column.name) + if part.is_descending { " DESC" } else { "" };
-        let order = Vec::from_iter(self.parts.iter().map(term)).join(", ");
+        let order = self.terms();
         format!(
-            "SELECT {hint} {cells} FROM {table} FORCE INDEX ({index}) WHERE {is_after} AND {is_through} ORDER BY {order} LIMIT {rows}"
+            "SELECT {hint} {cells} FROM {table} FORCE INDEX ({index}) WHERE {is_unread} AND {is_through} ORDER BY {order} LIMIT {rows}"
         )
     }
 }

@@ -51,7 +51,7 @@ pub struct TableOffset {
     /// keep to those until the next snapshot.
     #[serde(default)]
     pub has_server_charsets: bool,
-    /// The columns that were added since the snapshot began, in lower case. They are NULL in the rows that lack them.
+    /// The columns that were added since the snapshot began, in lower case. The rows that lack them have NULL or a default.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub added: BTreeSet<String>,
     /// Those of all foreign keys that the table has had since then: the log may still have changes from before one was dropped.

@@ -7,9 +7,11 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
 use tiderace_connect::connect::copy::{CopiedTable, ReplacedValues};
+use tiderace_connect::connect::key_selection::KeySelection;
 use tiderace_connect::connect::log_progress::{LogKind, LogProgress};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
+use tiderace_connect::connection::read_ahead::{self, Connections};
 use tiderace_connect::format::columns::{FieldSet, sql_type};
 
 use crate::client::{CA, CERTIFICATE, KEY_RETRIEVAL, PRIVATE_KEY, Server, TLS_MODE, TLS_MODES, USE_TLS};
@@ -42,6 +44,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(CHANGELOG, Choice(CHANGELOGS))
         .doc("`upsert` keeps each row as state, and `all` needs none. The default is `all` with a snapshot, otherwise `upsert`."),
     OptionSpec::new(CHUNK, Integer).default("8096").doc("The most rows of one snapshot query."),
+    read_ahead::OPTION,
     OptionSpec::new(INCREMENTAL, Choice(&["true"])).default("true").doc("Snapshots always resume from the last checkpoint."),
     OptionSpec::new(ALLOW_CASCADES, Bool)
         .default("false")
@@ -66,9 +69,9 @@ pub const OPTIONS: &[OptionSpec] = &[
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("scan.startup.", "name the transactions to skip in 'scan.startup.specific-offset.gtid-set'"),
     ("scan.newly-added-table.", "declare a table for each of the server's"),
-    ("scan.incremental.", "remove the option: one reader takes the snapshot, in the order of the primary key"),
+    ("scan.incremental.", "remove the option: the snapshot is taken in the order of the primary key"),
     ("scan.snapshot.", "remove the option: rows are streamed"),
-    ("chunk-", "remove the option: one reader takes the snapshot, in the order of the primary key"),
+    ("chunk-", "remove the option: the snapshot is taken in the order of the primary key"),
     ("connect.max-retries", "remove the option: the job waits for a server that it has reached before"),
     ("connection.pool.", "remove the option: all tables of a server share their connections"),
     ("debezium.", "remove the option: Debezium is not used"),
@@ -89,6 +92,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     USE_TLS,
     KEY_RETRIEVAL,
     CHUNK,
+    read_ahead::CONNECTIONS,
     INCREMENTAL,
     ALLOW_CASCADES,
 ];
@@ -132,12 +136,17 @@ pub struct Settings {
     pub columns: Vec<String>,
     pub start: Start,
     pub chunk_rows: usize,
+    pub connections: Connections,
     pub zone: Option<Tz>,
     pub allows_cascades: bool,
     pub is_upsert: bool,
     pub is_aligned: bool,
     /// Set if it follows a table of a copied database.
     pub copied: Option<Arc<CopiedTable>>,
+    /// Unlike `copied`, also set if it only takes a snapshot.
+    is_keyless_copy: bool,
+    /// The rows that a snapshot without the log may limit itself to.
+    pub selected_keys: Option<Arc<KeySelection>>,
     pub replaced_values: Option<ReplacedValues>,
     pub progress: LogProgress,
 }
@@ -189,10 +198,13 @@ impl Settings {
             origins,
             columns,
             copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
+            is_keyless_copy: options.copy().is_some() && table.primary_key.is_empty(),
+            selected_keys: options.selected_keys().filter(|_| start == Start::Snapshot).cloned(),
             replaced_values: options.copy().and_then(|copy| copy.replaced_values),
             progress: LogProgress::new(LogKind::Mysql, log_position),
             start,
             chunk_rows: options.parsed(CHUNK, "between 1 and 1000000", chunk)?.unwrap_or(8096),
+            connections: Connections::read(options)?,
             zone: options.parsed(ZONE, "a time zone such as Asia/Shanghai or +08:00", |text| text.parse().ok())?,
             allows_cascades: options.bool(ALLOW_CASCADES)?.unwrap_or(false),
             is_upsert,
@@ -200,9 +212,15 @@ impl Settings {
         })
     }
 
+    /// The values of the columns that a copy has gained, for the rows that lack them. Each has its index in [`Self::columns`].
+    pub fn defaults(&self) -> impl Iterator<Item = (usize, &str)> {
+        let defaults = self.copied.iter().flat_map(|copied| &copied.options.defaults);
+        defaults.filter_map(|(name, value)| Some((self.columns.iter().position(|column| column == name)?, value.as_str())))
+    }
+
     /// Whether it emits only inserts, and asks for another load after any other change.
     pub fn is_keyless_copy(&self) -> bool {
-        self.copied.as_ref().is_some_and(|table| !table.has_key)
+        self.is_keyless_copy
     }
 
     /// Whether it asks for another load when a foreign key may have changed its rows.

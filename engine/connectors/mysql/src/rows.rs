@@ -19,6 +19,7 @@ use tiderace_connect::format::rejected;
 use tiderace_connect::format::scalar::{as_text, parse_timestamp};
 
 use crate::charset::Charset;
+use crate::client::{Attempt, Cursor, Fault};
 use crate::options::{Origin, Settings};
 
 /// A batch ends at this many rows, or bytes of input.
@@ -69,6 +70,18 @@ impl Row {
         self.cells.resize(count, None);
     }
 
+    /// Makes it a query's row with so many cells.
+    pub fn read(&mut self, mut cells: Cursor<'_>, count: usize) -> Attempt<()> {
+        self.reset(count);
+        for at in 0..count {
+            if let Some(cell) = cells.cell().ok_or(Fault::Malformed("row"))? {
+                self.cells[at] = Some(self.bytes.len()..self.bytes.len() + cell.len());
+                self.bytes.extend_from_slice(cell);
+            }
+        }
+        Ok(())
+    }
+
     pub fn cell(&self, at: usize) -> Option<&[u8]> {
         self.cells[at].clone().map(|range| &self.bytes[range])
     }
@@ -114,7 +127,7 @@ impl Batches {
         let appended = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| match *origin {
             Origin::Cell(at) => append_or_replace(column, row.cell(at), form(at), settings).map(|is_replaced| {
                 if is_replaced {
-                    self.replaced.add(&settings.name, column.field.name(), weight);
+                    self.replaced.add(column.field.name(), weight);
                 }
             }),
             Origin::Database => column.append_text(&settings.database, TextRules::default()),
@@ -152,6 +165,11 @@ impl Batches {
             self.full.push(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected });
         }
         Ok(())
+    }
+
+    /// Adds what another reader has [taken](Self::take).
+    pub fn append(&mut self, later: Vec<SourceBatch>) -> Result<()> {
+        self.seal().map(|()| self.full.extend(later))
     }
 
     pub fn take(&mut self) -> Result<Vec<SourceBatch>> {

@@ -122,8 +122,9 @@ impl PlannedSource for MysqlSource {
         if run.opened.len() == group.size {
             run.opened.sort_by_key(|(place, _)| *place);
             let tables = run.opened.drain(..).map(|(_, table)| table).collect();
+            let cores = run.job.local_cores().len();
             let bytes_max = run.job.buffer_bytes / (DELIVERIES_MAX + 2);
-            capture = Some(Capture::new(tables, bytes_max, run.session.monitor.clone(), run.session.lag.clone())?);
+            capture = Some(Capture::new(tables, bytes_max, cores, run.session.monitor.clone(), run.session.lag.clone())?);
         }
 
         let awaits_start = (self.settings.start == Start::Latest && run.job.checkpoints.is_some()).then(|| run.job.clone());

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::{TIME_DIGITS_MAX, timestamp, timestamp_ltz, with_time_digits};
-use tiderace_connect::connect::{ListedTable, Options, ReadTable, TableChange, TableDescription, jdbc};
+use tiderace_connect::connect::{ListedTable, Options, ReadTable, TableChange, TableDescription, TableHistory, jdbc};
 
-use crate::catalog::{key_index, logs_key};
-use crate::cdc::{ONLY_OWN_ROWS, Offset, has_gained_null_columns, out_of_reach};
+use crate::catalog::{Attribute, attributes, key_index, logs_key};
+use crate::cdc::{ONLY_OWN_ROWS, Offset, gained_columns, out_of_reach};
 use crate::connection::{Connection, identifier, literal, parsed};
 use crate::fault::{PgResult, Stop};
 use crate::server::Server;
@@ -100,11 +100,11 @@ fn note_unpublished(connection: &mut Connection, options: &Options, tables: &mut
 }
 
 /// Also finds the tables that the user may no longer read.
-pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChange>> {
+pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableHistory>> {
     with_connection(&Server::of_capture(options)?, |connection| {
         let change = |read: &ReadTable<'_>| {
             let Some(table) = Offset::read(read.position, 0)?.and_then(|offset| offset.all_tables().next().cloned()) else {
-                return Ok(TableChange::Unknown);
+                return Ok(TableChange::Unknown.into());
             };
 
             let oid = table.oid;
@@ -114,11 +114,21 @@ pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableC
                 "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
                  WHERE c.oid = {oid} AND nspname = {schema} AND relname = {name} AND NOT relispartition"
             ))?;
-            Ok(match found[..] {
-                [] => TableChange::Dropped,
-                _ if has_gained_null_columns(connection, &table, &read.columns)? => TableChange::Extended,
-                _ => TableChange::Kept,
-            })
+            if found.is_empty() {
+                return Ok(TableChange::Dropped.into());
+            }
+
+            let has_name_of_another = |now: &Attribute| {
+                let before = table.columns.iter().find(|before| before.name == now.name);
+                before.is_some_and(|before| before.number.is_some() && before.number != now.number)
+            };
+            let now = attributes(connection, oid)?;
+            if now.iter().filter(|now| read.columns.contains(&now.name.as_str())).any(has_name_of_another) {
+                return Ok(TableChange::Rewritten.into());
+            }
+
+            let extended = |defaults| TableHistory { change: TableChange::Extended, defaults };
+            Ok(gained_columns(connection, &table, &read.columns)?.map_or_else(|| TableChange::Kept.into(), extended))
         };
         tables.iter().map(change).collect()
     })

@@ -10,6 +10,7 @@ mod fault;
 mod jdbc;
 mod login;
 mod message;
+mod selection;
 mod server;
 mod tls;
 mod values;

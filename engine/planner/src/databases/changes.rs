@@ -7,23 +7,36 @@ use super::selection::{Selection, name_in_target};
 use super::statement::{BEHAVIOR, Behavior, DatabaseCopy};
 use super::tables::{CopiedDatabase, CopiedTable, History, Stage};
 use crate::connect::copy::TableState;
-use crate::connect::{ListedTable, TableChange};
+use crate::connect::{ListedTable, TableChange, TableHistory, TableRefusal};
 use crate::error::{Code, Diagnostic, Result};
+use crate::settings::resync::ResyncRequest;
 
 /// What a start must do because tables have changed. Tables have their names in the job.
 #[derive(Debug, Default)]
 pub(crate) struct Consequences {
     pub resync: Vec<String>,
+    /// The sources that are new. Their targets may have rows of an earlier job, which are replaced unless another table shares them.
+    pub first_loads: Vec<String>,
     /// The sinks that have lost their source.
     pub ended: BTreeSet<String>,
     /// Those of them that hold part of a load.
     pub discarded: Vec<String>,
+    /// The user's requests for tables that stay paused. They would empty a target that has no source.
+    pub void_requests: Vec<ResyncRequest>,
     /// For the user.
     pub changes: Vec<String>,
 }
 
+impl Consequences {
+    fn note_first_load(&mut self, source: String, table: &CopiedTable) {
+        // Without a key, rows that stay would be there twice.
+        let list = if table.key.is_empty() { &mut self.resync } else { &mut self.first_loads };
+        list.push(source);
+    }
+}
+
 /// Asks the source what has become of these tables since the checkpoint. Each has its name, and the columns that it has now.
-pub(crate) type AskHistory<'a> = &'a dyn Fn(Vec<(&str, Vec<&str>)>) -> Result<Vec<TableChange>>;
+pub(crate) type AskHistory<'a> = &'a dyn Fn(Vec<(&str, Vec<&str>)>) -> Result<Vec<TableHistory>>;
 
 /// What is known of the tables besides their listing.
 pub(crate) struct Evidence<'a> {
@@ -32,6 +45,8 @@ pub(crate) struct Evidence<'a> {
     pub ask: AskHistory<'a>,
     /// What each source has stored, by its name in the job.
     pub states: &'a BTreeMap<String, TableState>,
+    /// What the target has last refused, by the name of a sink.
+    pub refusal_of: &'a dyn Fn(&str) -> Result<Option<TableRefusal>>,
     pub checkpoint_interval: Duration,
 }
 
@@ -40,6 +55,8 @@ pub(crate) struct Evidence<'a> {
 struct Findings<'a> {
     is_requested: bool,
     history: History,
+    /// See [`TableHistory::defaults`].
+    defaults: &'a BTreeMap<String, String>,
     state: Option<&'a TableState>,
     /// Why its source wants another load now.
     stale_reason: Option<&'a str>,
@@ -79,15 +96,18 @@ impl DatabaseCopy {
         let existing = BTreeSet::from_iter(listed.iter().filter(|table| !table.is_denied).map(name_in_target));
         let Selection { database: mut now, obstacles } = self.select(before, listed, &existing)?;
         let Some(before) = before else {
-            out.resync.extend(now.tables.iter().filter(|(_, table)| table.key.is_empty()).map(|(name, _)| self.source.of(name)));
+            for (name, table) in &now.tables {
+                out.note_first_load(self.source.of(name), table);
+            }
             return Ok(now);
         };
 
         let is_requested = |name: &str| [&self.source, &self.target].iter().any(|side| (evidence.is_requested)(&side.of(name)));
         let histories = self.histories(before, &now, &is_requested, evidence.ask)?;
+        let unknown = TableHistory::from(TableChange::Unknown);
         let findings = |name: &str| {
             let state = evidence.states.get(&self.source.of(name));
-            let asked = histories.get(name).copied().unwrap_or(TableChange::Unknown);
+            let TableHistory { change: asked, ref defaults } = *histories.get(name).unwrap_or(&unknown);
             let earlier = before.tables.get(name).and_then(|old| old.last_history);
             let others = [state.and_then(|state| Some(state.pause.as_ref()?.change)), earlier.map(|earlier| earlier.change)];
             let exists = !matches!(asked, TableChange::Unknown | TableChange::Dropped) || earlier.is_some_and(|of| of.is_hidden);
@@ -95,6 +115,7 @@ impl DatabaseCopy {
             Findings {
                 is_requested: is_requested(name),
                 history: History { change, is_hidden: exists && change != TableChange::Dropped && !existing.contains(name) },
+                defaults,
                 state,
                 stale_reason: state.and_then(|state| state.stale_reason(evidence.checkpoint_interval)),
             }
@@ -102,7 +123,11 @@ impl DatabaseCopy {
 
         let mut stops = Vec::new();
         for (name, table) in &mut now.tables {
-            let stop = self.follow_table(name, before.tables.get(name), table, findings(name), out)?;
+            let old = before.tables.get(name);
+            let stop = match self.follow_refusal(name, old, table, evidence, findings(name))? {
+                None => self.follow_table(name, old, table, findings(name), out)?,
+                refused => refused,
+            };
             stops.extend(stop.map(|stop| (name.clone(), stop)));
         }
 
@@ -122,7 +147,7 @@ impl DatabaseCopy {
         }
 
         for (name, stop) in &stops {
-            self.pause(&mut now, name, &before.tables[name], stop, findings(name), out);
+            self.pause(&mut now, name, before.tables.get(name), stop, findings(name), out);
         }
 
         // A job without a source would finish.
@@ -140,10 +165,12 @@ impl DatabaseCopy {
         now: &CopiedDatabase,
         is_requested: &dyn Fn(&str) -> bool,
         ask: AskHistory<'_>,
-    ) -> Result<BTreeMap<&'a str, TableChange>> {
+    ) -> Result<BTreeMap<&'a str, TableHistory>> {
         let is_unclear = |name: &str, old: &CopiedTable| match now.tables.get(name) {
-            Some(new) if new.id.is_some() => new.id == old.id && has_only_gained_columns(old, new),
-            Some(new) => new.defined != old.defined || new.columns != old.columns,
+            Some(new) if new.id.is_some() => {
+                new.id == old.id && (has_only_gained_columns(old, new) || has_moved_excluded_column(old, new))
+            }
+            Some(new) => new.defined != old.defined || new.columns != old.columns || has_moved_excluded_column(old, new),
             None => self.behavior == Behavior::Evolve && self.exclusions.includes(&old.full_name(name)),
         };
         let copied = before.tables.iter().filter(|(_, old)| old.stage == Stage::Copied);
@@ -156,6 +183,29 @@ impl DatabaseCopy {
         let columns = |name| now.tables.get(name).into_iter().flat_map(|new| &new.columns).map(|(column, _)| column.as_str());
         let changes = ask(names.iter().map(|name| (*name, columns(*name).collect())).collect())?;
         Ok(names.into_iter().zip(changes).collect())
+    }
+
+    /// Notes in `new` whether its target refuses it. Returns the error for which it is then paused.
+    fn follow_refusal(
+        &self,
+        name: &str,
+        old: Option<&CopiedTable>,
+        new: &mut CopiedTable,
+        evidence: &Evidence<'_>,
+        findings: Findings<'_>,
+    ) -> Result<Option<Diagnostic>> {
+        new.last_refusal = old.and_then(|old| old.last_refusal);
+        new.refusal = old.and_then(|old| old.refusal.clone()).filter(|_| !findings.is_requested);
+
+        // The run that has followed a request may be the one that was refused.
+        let latest = (evidence.refusal_of)(&self.target.of(name))?;
+        if let Some(latest) = latest.filter(|latest| Some(latest.resumed) != new.last_refusal) {
+            new.last_refusal = Some(latest.resumed);
+            new.refusal = Some(latest.reason);
+        }
+
+        let remedy = format!("correct the row or the target, or drop the target; then set 'resync.{name}' to any new text;");
+        Ok(new.refusal.as_ref().map(|reason| self.stop(name, &format!("was refused by its target: {reason}"), &remedy)))
     }
 
     /// Completes `new`, a table that the job can copy. Returns the error for which it is paused.
@@ -174,13 +224,15 @@ impl DatabaseCopy {
             inherit(old, new, is_loaded_anew, findings);
         }
 
+        // The request itself is void if it also names a paused table.
+        out.resync.extend((findings.is_requested && !matches!(step, Step::Pause(..))).then(|| source.clone()));
+
         match step {
             Step::Continue => {}
             Step::Adapt(change) => self.note(name, change, findings.is_requested, out)?,
             Step::Exclude => self.note(name, "has other excluded columns", true, out)?,
             Step::Load => {
-                // Nothing else keeps rows that the target has already from being there twice.
-                out.resync.extend(new.key.is_empty().then_some(source));
+                out.note_first_load(source, new);
                 self.note(name, "is new", findings.is_requested, out)?;
             }
             Step::Reload(change) => {
@@ -200,7 +252,7 @@ impl DatabaseCopy {
     }
 
     fn step(&self, old: &CopiedTable, new: &mut CopiedTable, findings: Findings<'_>) -> Step {
-        let Findings { is_requested, history: History { change: history, .. }, state, .. } = findings;
+        let Findings { is_requested, history: History { change: history, .. }, defaults, state, .. } = findings;
         if !old.stage.is_included() || old.id != new.id || history == TableChange::Dropped {
             return match is_requested || self.behavior == Behavior::Evolve {
                 true => Step::Reload("was created again"),
@@ -212,6 +264,11 @@ impl DatabaseCopy {
             return Step::Pause("has another primary key", "drop or rename its target, and");
         }
 
+        let has_same_values = old.stage == Stage::Copied && matches!(history, TableChange::Kept | TableChange::Extended);
+        if has_moved_excluded_column(old, new) && !has_same_values && !is_requested {
+            return Step::Pause("may have given an excluded column the name of a copied one", "exclude that name if so, and");
+        }
+
         let is_dropped = |(name, _): &&(String, String)| new.columns.iter().all(|(other, _)| other != name);
         if self.behavior == Behavior::Evolve {
             new.cleared = old.cleared.iter().chain(&old.columns).filter(is_dropped).cloned().collect();
@@ -219,7 +276,12 @@ impl DatabaseCopy {
 
         // The log has no rows for a new column's default. Another order may mean that columns have swapped their names.
         let has_new_columns = new.columns_ever != old.columns_ever || !is_part_of(&new.columns, &old.columns);
-        let is_extended = history == TableChange::Extended && !findings.is_loading() && takes_columns_as_they_are(old, new);
+        let takes_default =
+            |(name, kind): &(String, String)| defaults.get(name).is_none_or(|value| self.accepts_default(kind, value));
+        let is_extended = history == TableChange::Extended
+            && !findings.is_loading()
+            && takes_columns_as_they_are(old, new)
+            && new.columns.iter().all(takes_default);
         let has_new_values = history == TableChange::Rewritten || new.cleared.iter().any(|column| !old.cleared.contains(column));
         let has_lost_column =
             old.columns.iter().any(|column| !new.columns.contains(column) && !new.excluded.contains_key(&column.0));
@@ -272,22 +334,28 @@ impl DatabaseCopy {
         Ok(None)
     }
 
-    /// Keeps a table as it was, without its source. One that had been dropped stays so.
+    /// Keeps a table as it was, without its source. One that had been dropped stays so, unless the target has refused its successor.
     fn pause(
         &self,
         now: &mut CopiedDatabase,
         name: &str,
-        old: &CopiedTable,
+        old: Option<&CopiedTable>,
         stop: &Diagnostic,
         findings: Findings<'_>,
         out: &mut Consequences,
     ) {
+        let Some(new) = now.tables.remove(name) else { return };
+        let refusal = new.refusal.clone();
+        let last_refusal = new.last_refusal;
+        let old = old.filter(|old| old.stage.is_included() || refusal.is_none()).cloned().unwrap_or(new);
         if old.stage == Stage::Copied {
             self.end_sink(name, findings, out);
         }
+        out.discarded.extend(refusal.is_some().then(|| self.target.of(name)));
 
         let stage = if old.stage.is_included() { Stage::Paused } else { old.stage };
-        now.tables.insert(name.to_owned(), CopiedTable { stage, last_history: Some(findings.history), ..old.clone() });
+        let last_history = Some(findings.history);
+        now.tables.insert(name.to_owned(), CopiedTable { stage, last_history, refusal, last_refusal, ..old });
 
         let source = self.source.of(name);
         let what = stop.message.strip_prefix(&format!("table `{source}` ")).unwrap_or(&stop.message);
@@ -318,13 +386,23 @@ impl DatabaseCopy {
 }
 
 /// Whether `all` has these columns in this order.
-fn is_part_of(columns: &[(String, String)], all: &[(String, String)]) -> bool {
+fn is_part_of<T: PartialEq>(columns: &[T], all: &[T]) -> bool {
     let mut rest = all.iter();
     columns.iter().all(|column| rest.any(|other| other == column))
 }
 
 fn has_only_gained_columns(old: &CopiedTable, new: &CopiedTable) -> bool {
     new.columns.len() > old.columns.len() && is_part_of(&old.columns, &new.columns)
+}
+
+/// Whether an excluded column is gone, or has changed places with another. A listing can't tell if it now has the other's name.
+fn has_moved_excluded_column(old: &CopiedTable, new: &CopiedTable) -> bool {
+    let now = match &new.all_columns[..] {
+        [] => Vec::from_iter(new.columns.iter().map(|(name, _)| name)),
+        all => Vec::from_iter(all),
+    };
+    let expected = Vec::from_iter(old.all_columns.iter().filter(|name| old.excluded.contains_key(*name) || now.contains(name)));
+    !is_part_of(&expected, &now)
 }
 
 /// Whether the job and the target have no values for the columns that a table has gained.
@@ -338,6 +416,10 @@ fn inherit(old: &CopiedTable, new: &mut CopiedTable, is_loaded_anew: bool, findi
     let names = |table: &CopiedTable| BTreeSet::from_iter(table.columns.iter().map(|(name, _)| name.to_lowercase()));
     new.former_columns = old.former_columns.as_ref().map(|former| &(former | &names(old)) - &names(new));
     new.is_stateless = old.is_stateless || is_loaded_anew;
+
+    if !is_loaded_anew {
+        new.defaults = old.defaults.iter().chain(findings.defaults).map(|(name, value)| (name.clone(), value.clone())).collect();
+    }
 
     // The target's column must give up the type that it has kept.
     for name in old.kept_types.keys() {

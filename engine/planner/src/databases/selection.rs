@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arrow::datatypes::FieldRef;
 use tiderace_base::types::{data_type_name, time_digits};
 
 use super::exclusions::{ExcludedColumns, KnownColumns};
@@ -73,9 +74,11 @@ impl DatabaseCopy {
                 continue;
             }
 
+            let mut all_columns = Vec::from_iter(table.description.schema.fields().iter().map(|field| field.name().clone()));
             let excluded =
                 self.exclusions.remove_columns(&mut table, old.map(CopiedTable::known_columns).as_ref().unwrap_or(&of_missing));
             matched.extend(excluded.values().cloned());
+            all_columns.retain(|_| !excluded.is_empty());
 
             let is_begun = old.is_some() && !now.tables.contains_key(&name) && !obstacles.contains_key(&name);
             let mut is_taken =
@@ -91,7 +94,7 @@ impl DatabaseCopy {
                 Some(why) => now.note_paused(self.source.of(&full_name), "is not copied", why),
                 None => {
                     now.warnings.extend(self.column_warnings(&table, &excluded));
-                    now.tables.insert(name, CopiedTable { excluded, ..self.copied(table) });
+                    now.tables.insert(name, CopiedTable { excluded, all_columns, ..self.copied(table) });
                 }
             }
         }
@@ -127,6 +130,8 @@ impl DatabaseCopy {
     pub(super) fn obstacle<'a>(&self, table: &'a ListedTable) -> Option<&'a str> {
         let description = &table.description;
         let columns = Vec::from_iter(description.schema.fields().iter().map(|column| column.name()));
+        let is_refused_in_key =
+            |column: &FieldRef| description.primary_key.contains(column.name()) && !self.accepts_key(&table.full_name(), column);
         if table.is_denied {
             Some("the user may not read it")
         } else if description.primary_key.is_empty() && !self.can_reload() {
@@ -137,6 +142,8 @@ impl DatabaseCopy {
             Some("its primary key has a column that cannot be read")
         } else if description.primary_key.iter().any(|column| !columns.contains(&column)) {
             Some("its primary key has an excluded column")
+        } else if description.schema.fields().iter().any(is_refused_in_key) {
+            Some("its primary key has a floating-point column, by which the target can't find a row")
         } else if columns.is_empty() {
             Some("it has no column to copy")
         } else if BTreeSet::from_iter(columns.iter().map(|column| column.to_lowercase())).len() < columns.len() {

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use arrow::datatypes::Field;
 use regex::Regex;
 
 use super::exclusions::{Exclusions, whole};
 use super::tables::{CopiedDatabase, CopiedDatabases, CopiedTable, Stage};
-use crate::connect::copy::{CopyOptions, ReplacedValues};
+use crate::connect::column_type::POSTGRES_KEPT_TYPES;
+use crate::connect::copy::{CopyOptions, ReplacedValues, is_number};
 use crate::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use crate::connect::table_options::ON_ERROR;
 use crate::connect::{Connectors, ListedTable, Options, Secrets};
@@ -24,10 +26,9 @@ pub(crate) const POSTGRES_CDC: &str = "postgres-cdc";
 const TEXT_COLUMNS: &str = "columns.as-text";
 const TYPE_WIDENING: &str = "delta.enableTypeWidening";
 const COLUMN_MAPPING: &str = "delta.columnMapping.mode";
+const FORMAT_VERSION: &str = "format-version";
 const TABLE_PATH: &str = "table-path";
 const CHANGELOG_MODE: &str = "changelog-mode";
-/// PostgreSQL's types that a job knows as STRING, and that a target in PostgreSQL gets too.
-const KEPT_TYPES: [&str; 3] = ["numeric", "uuid", "jsonb"];
 const POSTGRES_NAME_BYTES_MAX: usize = 63;
 const MYSQL_NAME_LETTERS_MAX: usize = 64;
 /// The options that name one table.
@@ -180,6 +181,7 @@ impl DatabaseCopy {
 
     /// `None` if the sources start without a load.
     fn copy_options(&self) -> Option<CopyOptions> {
+        // Planning the sink reports a bad option.
         let delivery = Delivery::read(&self.sink_options).ok();
         let replaced_values =
             ReplacedValues { nul: self.kind == TargetKind::Postgres, non_finite: self.kind == TargetKind::Mysql };
@@ -207,7 +209,7 @@ impl DatabaseCopy {
     /// Whether the target gets the source's type for a column that the job knows as STRING.
     pub(super) fn keeps_type(&self, of_source: &str) -> bool {
         let is_from_postgres = self.source_options.text("connector") == Some(POSTGRES_CDC);
-        is_from_postgres && self.kind == TargetKind::Postgres && KEPT_TYPES.contains(&of_source)
+        is_from_postgres && self.kind == TargetKind::Postgres && POSTGRES_KEPT_TYPES.contains(&of_source)
     }
 
     pub(super) fn is_copied_as_text(&self, table: &str, column: &str) -> bool {
@@ -221,7 +223,36 @@ impl DatabaseCopy {
             TargetKind::Mysql => name.chars().count() <= MYSQL_NAME_LETTERS_MAX,
             TargetKind::Iceberg | TargetKind::Delta => true,
         };
-        fits || matches!(self.sink_options.bool(SCHEMA_EVOLUTION), Ok(Some(false)))
+        fits || !self.defines_tables()
+    }
+
+    /// Whether the sink can create a table whose key has this column.
+    pub(super) fn accepts_key(&self, table: &str, column: &Field) -> bool {
+        let is_inexact = column.data_type().is_floating() && !self.is_copied_as_text(table, column.name());
+        !is_inexact || self.kind != TargetKind::Mysql || !self.defines_tables()
+    }
+
+    /// Whether the target can give this value to all its rows when it adds a column.
+    pub(super) fn accepts_default(&self, declared: &str, value: &str) -> bool {
+        let fits_type = match declared.split('(').next() {
+            Some("TINYINT" | "SMALLINT" | "INT" | "BIGINT" | "DECIMAL") => is_number(value),
+            Some("BOOLEAN" | "STRING") => true,
+            _ => false,
+        };
+        let fits_target = match self.kind {
+            TargetKind::Postgres => true,
+            // It parses the text of a default again whenever it opens the table, and some versions get that wrong.
+            TargetKind::Mysql => value.is_ascii() && !value.contains(['\'', '\\']),
+            // Other tables have no such default, and would need all their files written again.
+            TargetKind::Iceberg => self.sink_options.text(FORMAT_VERSION) == Some("3"),
+            TargetKind::Delta => false,
+        };
+        fits_type && fits_target && self.defines_tables()
+    }
+
+    /// Whether the sinks create and alter their tables.
+    fn defines_tables(&self) -> bool {
+        !matches!(self.sink_options.bool(SCHEMA_EVOLUTION), Ok(Some(false)))
     }
 
     /// The type by which the job knows a column. Text holds any value that the target has no type for.
@@ -250,11 +281,15 @@ impl DatabaseCopy {
         let has_schemas = self.source_options.text("connector") == Some(POSTGRES_CDC);
         let placeholder = CopiedDatabase::placeholder(if has_schemas { &["schema-name", "table-name"] } else { &["table-name"] });
         let mut statements = Vec::new();
-        for (name, table) in database.unwrap_or(&placeholder).tables.iter().filter(|(_, table)| table.stage != Stage::Gone) {
+        let tables = &database.unwrap_or(&placeholder).tables;
+        let has_other_tables = tables.values().filter(|table| table.stage == Stage::Copied).count() > 1;
+        for (name, table) in tables.iter().filter(|(_, table)| table.stage != Stage::Gone && !table.is_without_sink) {
             let copy = self.copy_options().map(|copy| CopyOptions {
                 is_stateless: table.is_stateless,
+                has_other_tables,
                 failed_loads: table.failed_loads,
                 column_types: table.kept_types.clone(),
+                defaults: table.defaults.clone(),
                 ..copy
             });
             let options = [self.options_of_sink(name, table), self.options_of_source(table)];

@@ -41,6 +41,12 @@ pub(super) struct CopiedTable {
     pub cleared: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub excluded: ExcludedColumns,
+    /// The names of all its columns in their order, if some are excluded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub all_columns: Vec<String>,
+    /// See [`CopyOptions::defaults`](crate::connect::copy::CopyOptions::defaults).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: BTreeMap<String, String>,
     /// See [`CopyOptions::column_types`](crate::connect::copy::CopyOptions::column_types).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept_types: BTreeMap<String, String>,
@@ -56,6 +62,15 @@ pub(super) struct CopiedTable {
     /// What the source has said of a paused table. No listing repeats it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_history: Option<History>,
+    /// Why it is paused, if its target has refused it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    /// The last [refusal](crate::connect::TableRefusal::resumed) that a start has followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_refusal: Option<u64>,
+    /// A refused table loses its sink too, which might not even begin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_without_sink: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,12 +134,25 @@ impl CopiedDatabase {
         self.paused.insert(table, text);
     }
 
+    /// Removes the sinks of refused tables, unless they `have_output`. That is discarded, so the next start removes those.
+    pub(crate) fn remove_refused_sinks(&mut self, copy: &DatabaseCopy, have_output: impl Fn(&str) -> bool) {
+        for (name, table) in &mut self.tables {
+            table.is_without_sink = table.refusal.is_some() && !have_output(&copy.target.of(name));
+        }
+    }
+
+    /// The names in the job of the sources and sinks of the tables that wait for a person.
+    pub(crate) fn paused_names(&self, copy: &DatabaseCopy) -> impl Iterator<Item = [String; 2]> {
+        let paused = self.tables.iter().filter(|(_, table)| table.stage == Stage::Paused);
+        paused.map(|(name, _)| [copy.source.of(name), copy.target.of(name)])
+    }
+
     /// Removes the sinks of dropped tables, unless they `have_output` that is not published yet.
     pub(crate) fn forget_dropped(&mut self, copy: &DatabaseCopy, have_output: impl Fn(&str) -> bool) {
         let mut count = 0;
         self.tables.retain(|name, table| {
             if table.stage == Stage::Dropped && !have_output(&copy.target.of(name)) {
-                *table = CopiedTable { stage: Stage::Gone, ..CopiedTable::default() };
+                *table = CopiedTable { stage: Stage::Gone, last_refusal: table.last_refusal, ..CopiedTable::default() };
             }
             count += usize::from(table.stage == Stage::Gone);
             table.stage != Stage::Gone || count <= GONE_MAX

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::record::JobRecord;
 use super::{RestoreOptions, resync};
 use crate::connect::copy::{self, CopiedTable, TableState};
-use crate::connect::{ListedTable, Position, ReadTable, Secrets, TableChange};
+use crate::connect::{ListedTable, Position, ReadTable, Secrets, TableChange, TableHistory};
 use crate::databases::changes::{Consequences, Evidence};
 use crate::databases::statement::DatabaseCopy;
 use crate::databases::tables::CopiedDatabases;
@@ -103,12 +103,14 @@ impl TableCheck {
     /// Only a start asks for the history of tables.
     fn change_assuming(&self, history: TableChange) -> Result<Option<String>> {
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
-            Ok(tables.iter().map(|(_, columns)| if columns.is_empty() { TableChange::Unknown } else { history }).collect())
+            let changes = tables.iter().map(|(_, columns)| if columns.is_empty() { TableChange::Unknown } else { history });
+            Ok(changes.map(TableHistory::from).collect())
         };
         let evidence = Evidence {
             is_requested: &|_| false,
             ask: &ask,
             states: &BTreeMap::new(),
+            refusal_of: &|_| Ok(None),
             checkpoint_interval: self.checkpoint_interval,
         };
         for copy in &self.copies {
@@ -207,6 +209,8 @@ pub(super) fn follow_tables(
     let states = BTreeMap::from_iter(positions.iter().filter_map(|(name, at)| Some((name.clone(), TableState::read(at)?))));
     let checkpoint_interval = job.settings.checkpoint_interval;
 
+    let refusal_of = |sink: &str| checkpoint.map_or(Ok(None), |checkpoint| checkpoint.refusal_of(sink));
+
     let mut databases = CopiedDatabases::new();
     for copy in &job.copies() {
         let mut before = stored.remove(&copy.key());
@@ -217,13 +221,19 @@ pub(super) fn follow_tables(
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
             history(copy, &positions, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
         };
-        let evidence = Evidence { is_requested: &is_requested, ask: &ask, states: &states, checkpoint_interval };
+        let evidence =
+            Evidence { is_requested: &is_requested, ask: &ask, states: &states, refusal_of: &refusal_of, checkpoint_interval };
         let now = list(copy, secrets).and_then(|listed| copy.follow(before.as_ref(), listed, &evidence, &mut found));
-        let now = match (now, before) {
+        let mut now = match (now, before) {
             // The job waits for the server, and then notices any change.
             (Err(Diagnostic { code: Code::SourceUnavailable, .. }), Some(before)) => before,
             (now, _) => now?,
         };
+        now.remove_refused_sinks(copy, |sink| unpublished.contains(sink));
+
+        let paused = Vec::from_iter(now.paused_names(copy).flatten());
+        let void = requests.iter().filter(|request| paused.iter().any(|table| resync::names(request, table)));
+        found.void_requests.extend(void.map(|request| (*request).clone()));
         databases.insert(copy.key(), now);
     }
 
@@ -238,7 +248,7 @@ fn history(
     copy: &DatabaseCopy,
     positions: &BTreeMap<String, Position>,
     tables: Vec<(&str, Vec<&str>)>,
-) -> Result<Vec<TableChange>> {
+) -> Result<Vec<TableHistory>> {
     let options = &copy.source_options;
     let connector = options.connectors().require(options.required("connector")?)?;
     let Some(history) = connector.history() else { return Ok(Vec::new()) };

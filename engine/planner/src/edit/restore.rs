@@ -8,9 +8,10 @@ use super::descriptor::Class;
 use super::operators::distinct_parts;
 use super::outline::Outline;
 use super::record::JobRecord;
-use super::resync::Resync;
+use super::resync::{self, Resync};
 use super::search::{Candidate, Search};
 use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict};
+use crate::databases::changes::Consequences;
 use crate::error::{Code, Diagnostic, Diagnostics};
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
@@ -37,7 +38,7 @@ impl Planner {
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(copying) = fresh.as_ref().ok().filter(|fresh| !fresh.copies().is_empty()) else {
-            return self.plan_for_state(sql, Box::new(|| fresh), stored, options, BTreeSet::new());
+            return self.plan_for_state(sql, Box::new(|| fresh), stored, options, &Consequences::default());
         };
 
         let (databases, found) = follow_tables(copying, stored, &stored.map(unpublished).unwrap_or_default(), options)?;
@@ -46,27 +47,36 @@ impl Planner {
         planner.databases = databases;
 
         let id = format!("tables at checkpoint {}", stored.map_or(0, StoredCheckpoint::version));
-        options.resync.extend(found.resync.into_iter().map(|table| ResyncRequest::new(Some(&table), &id)));
+        options.resync.extend(found.resync.iter().map(|table| ResyncRequest::new(Some(table), &id)));
 
         let mut restore = std::thread::scope(|scope| {
             // The job is stopped meanwhile, so the new tables are planned beside the old ones.
             let thread = std::thread::Builder::new().spawn_scoped(scope, || planner.plan(sql)).map_err(Diagnostic::internal)?;
             let fresh = || thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            planner.plan_for_state(sql, Box::new(fresh), stored, &options, found.ended)
+            planner.plan_for_state(sql, Box::new(fresh), stored, &options, &found)
         })?;
+
+        if !found.first_loads.is_empty() {
+            let loads = Vec::from_iter(found.first_loads.iter().map(|table| ResyncRequest::new(Some(table), &id)));
+            let outline = Outline::with_ids(&restore.plan, &BTreeMap::new());
+            let mut replaced = BTreeSet::from_iter(resync::replaceable(&outline, &Vec::from_iter(&loads)));
+            replaced.extend(restore.migration.replaced.drain(..));
+            restore.migration.replaced = replaced.into_iter().collect();
+        }
+
         restore.changes = found.changes;
         restore.migration.discarded = found.discarded;
         Ok(restore)
     }
 
-    /// The `ended` sinks have lost their source, as it was dropped.
+    /// `found` is about the tables of copied databases.
     fn plan_for_state(
         &self,
         sql: &str,
         fresh: Box<dyn FnOnce() -> Result<JobPlan, Diagnostics> + '_>,
         stored: Option<&StoredCheckpoint>,
         options: &RestoreOptions,
-        ended: BTreeSet<String>,
+        found: &Consequences,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(checkpoint) = stored else {
             let mut plan = fresh()?;
@@ -78,9 +88,8 @@ impl Planner {
             let outline = Outline::with_ids(&plan, &BTreeMap::new());
 
             // A new job writes all its rows anyway. Where it can, it also deletes those that the targets had before.
-            let requests = plan.resync_requests().iter().chain(&options.resync);
-            let possible = requests.filter_map(|request| Resync::select(&outline, [request], false).ok());
-            let replaced = possible.flat_map(|resync| resync.replaced_tables(&outline)).collect();
+            let requests = Vec::from_iter(plan.resync_requests().iter().chain(&options.resync));
+            let replaced = resync::replaceable(&outline, &requests);
             let outcome = Outcome { replaced, ..Outcome::uniform(&outline, None) };
             drop(outline);
             return self.restore_plan(sql, plan, outcome, None, &options.resync);
@@ -89,7 +98,7 @@ impl Planner {
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
             unpublished: unpublished(checkpoint),
-            ended,
+            ended: found.ended.clone(),
             requested: options.resync.clone(),
             ..Stored::default()
         };
@@ -99,7 +108,7 @@ impl Planner {
                 facts.incomplete = record.incomplete();
                 facts.may_have_skipped = record.may_have_skipped;
                 facts.former_targets.clone_from(&record.former_targets);
-                facts.resynced.clone_from(&record.resynced);
+                facts.resynced = record.resynced.iter().chain(&found.void_requests).cloned().collect();
                 match record.plan(self) {
                     Ok(job) => self.edit(sql, fresh(), OldJob { job, ids: record.ids() }, &facts)?,
                     Err(errors) => self.without_old_plan(sql, fresh(), &record, &facts, &errors)?,
@@ -127,9 +136,23 @@ impl Planner {
     pub fn plan_resync(&self, stored: &StoredCheckpoint, requests: &[ResyncRequest]) -> Result<[Vec<String>; 2], Diagnostics> {
         let (job, _) = self.plan_stored(stored, None)?;
         let outline = Outline::with_ids(&job, &BTreeMap::new());
-        let resync = Resync::select(&outline, requests, true)?;
+
+        // The plan lacks the source of a paused table, and perhaps its sink.
+        let copies = job.copies();
+        let databases = copies.iter().filter_map(|copy| Some(job.planner().databases.get(&copy.key())?.paused_names(copy)));
+        let is_for = |request: &ResyncRequest, names: &[String; 2]| names.iter().any(|table| resync::names(request, table));
+        let paused = Vec::from_iter(databases.flatten().filter(|names| requests.iter().any(|request| is_for(request, names))));
+        let others = requests.iter().filter(|request| !paused.iter().any(|names| is_for(request, names)));
+
+        let resync = Resync::select(&outline, others, true)?;
         let sources = outline.entries().filter(|entry| entry.descriptor.class == Class::Source && resync.contains(entry.node));
-        Ok([sources.filter_map(|entry| entry.descriptor.table.clone()).collect(), resync.replaced_tables(&outline)])
+        let mut sources = Vec::from_iter(sources.filter_map(|entry| entry.descriptor.table.clone()));
+        let mut sinks = resync.replaced_tables(&outline);
+        for [source, sink] in paused {
+            sources.push(source);
+            sinks.push(sink);
+        }
+        Ok([sources, sinks])
     }
 
     /// The plan that wrote a checkpoint, and the id of each node that has one. `previous` is needed if it has no record.

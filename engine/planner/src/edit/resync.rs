@@ -103,6 +103,15 @@ impl Resync {
     }
 }
 
+/// The tables whose rows `requests` replace, if their nodes have no state yet. A request that can't be followed replaces none.
+pub(super) fn replaceable(outline: &Outline<'_>, requests: &[&ResyncRequest]) -> Vec<String> {
+    let possible = match Resync::select(outline, requests.iter().copied(), false) {
+        Ok(all) => vec![all],
+        Err(_) => requests.iter().filter_map(|request| Resync::select(outline, [*request], false).ok()).collect(),
+    };
+    possible.iter().flat_map(|resync| resync.replaced_tables(outline)).collect()
+}
+
 fn refusal(why: &str) -> Diagnostic {
     Diagnostic::new(Code::Unsupported, format!("cannot resynchronize: {why}")).hint(NEW_JOB)
 }
@@ -115,6 +124,11 @@ fn begins_with_snapshot(outline: &Outline<'_>, entry: &Entry) -> bool {
 /// Whether a user may mean `table` by `name`.
 pub(super) fn is_name_of(name: &str, table: &str) -> bool {
     [table, without_variant(table)].iter().any(|table| table.eq_ignore_ascii_case(name) || is_short_for(name, table))
+}
+
+/// Whether a request is for this table by name.
+pub(super) fn names(request: &ResyncRequest, table: &str) -> bool {
+    request.table.as_ref().is_some_and(|name| is_name_of(name, table))
 }
 
 /// Reads with an OPTIONS hint are sources of their own, such as `orders@2`.

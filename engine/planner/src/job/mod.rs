@@ -1,5 +1,6 @@
 //! Plans a whole job: takes its statements through all stages.
 
+mod column_origin;
 mod describe;
 mod history;
 pub(crate) mod limit_reached;

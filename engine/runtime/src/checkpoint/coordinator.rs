@@ -309,6 +309,7 @@ impl Coordinator {
                 .with_checkpoints(checkpoints.clone())
                 .with_write_history(self.undo.stamps.history(), *is_updated)
                 .with_refused_rows(self.refused_rows(sink).is_some())
+                .with_pausable_sink(sink.capabilities().may_be_paused.then(|| table_of(name)))
                 .with_resync(self.is_resync(name));
             if is_new_target(&self.directory, name, sink) {
                 run = run.with_new_target();

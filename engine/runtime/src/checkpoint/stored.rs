@@ -10,13 +10,14 @@ use twox_hash::XxHash3_64;
 use super::StoredJobs;
 use super::core::tables_failed;
 use super::directory::{
-    JOB_FILE, damaged, failed, is_published, last_run, manifest_name, newest, note_name, shown_name, unusable,
+    JOB_FILE, damaged, failed, is_published, last_run, manifest_name, newest, note_name, shown_name, table_folder, unusable,
 };
 use super::identity::RECORD_FILE;
 use super::manifest::{CoreNote, decode};
 use super::record::JobRecord;
 use super::start::CheckpointKey;
 use super::target::{Shape, worker_volume};
+use crate::connect::TableRefusal;
 use crate::error::Result;
 use crate::ids::CoreId;
 
@@ -151,6 +152,13 @@ impl StoredCheckpoint {
     #[must_use]
     pub fn volumes(&self) -> &[PathBuf] {
         &self.volumes
+    }
+
+    /// The newest refusal of a sink's table on any volume.
+    #[doc(hidden)]
+    pub fn refusal_of(&self, sink: &str) -> Result<Option<TableRefusal>> {
+        let found = self.volumes.iter().map(|volume| TableRefusal::read(&table_folder(volume, sink)));
+        Ok(found.collect::<Result<Vec<_>>>()?.into_iter().flatten().max_by_key(|refusal| refusal.resumed))
     }
 
     /// Whether a worker's sinks have published all output of the checkpoint.

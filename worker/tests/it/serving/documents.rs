@@ -63,7 +63,7 @@ fn a_view_of_documents_equals_that_of_postgresql() {
 #[test]
 fn a_uuid_column_takes_any_spelling_and_no_other_text() {
     let folder = tempfile::tempdir().unwrap();
-    let sql = "CREATE TABLE input (id UUID, n INT) WITH (connector = 'webhook', format = 'json');
+    let sql = "CREATE TABLE input (id UUID, n INT) WITH (connector = 'webhook', format = 'json', on_error = 'skip');
         CREATE MATERIALIZED VIEW totals AS SELECT id, CAST(id AS STRING) AS name, jsonb_agg(n) AS ns FROM input
           WHERE id <> 'B0EEBC999C0B4EF8BB6D6BB9BD380A11' GROUP BY id;";
     let job = Served::start(folder.path(), sql, &["--checkpoint-dir=c"]);

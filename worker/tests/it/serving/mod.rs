@@ -8,6 +8,8 @@ mod clients;
 mod commits;
 mod console;
 mod dialect;
+#[cfg(feature = "postgres")]
+mod documents;
 mod oracle;
 mod readers;
 mod released;

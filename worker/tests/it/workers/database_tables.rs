@@ -5,19 +5,19 @@ use super::{holds, until};
 use crate::commands::{assert_refused, command};
 use crate::savepoints::{Running, Site};
 
-const TO_LAKE: &str = "ice.copy";
+pub(super) const TO_LAKE: &str = "ice.copy";
 
-fn write_job(site: &Site, statements: &str) {
+pub(super) fn write_job(site: &Site, statements: &str) {
     site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {LAKES} {statements}"));
 }
 
-fn start(site: &Site) -> Running {
+pub(super) fn start(site: &Site) -> Running {
     site.start("run job.sql --checkpoint-dir state --cores 2")
 }
 
 /// Waits until `read` gives these rows.
 #[track_caller]
-fn await_rows(job: &mut Running, rows: &[impl AsRef<str>], read: impl Fn() -> Vec<String>) {
+pub(super) fn await_rows(job: &mut Running, rows: &[impl AsRef<str>], read: impl Fn() -> Vec<String>) {
     let expected = sorted(rows.iter().map(|row| row.as_ref().to_owned()).collect());
     until("the rows", || {
         assert!(!job.has_exited(), "{}", job.notes());
@@ -27,7 +27,7 @@ fn await_rows(job: &mut Running, rows: &[impl AsRef<str>], read: impl Fn() -> Ve
 }
 
 /// The rows of a query in the database `copy`, once that has the table.
-fn in_database(target: &Server, table: &str, values: &str) -> Vec<String> {
+pub(super) fn in_database(target: &Server, table: &str, values: &str) -> Vec<String> {
     let columns =
         format!("SELECT 1 FROM information_schema.columns WHERE table_schema IN ('copy', 'public') AND table_name = '{table}'");
     if target.sql_in("copy", &columns).is_empty() {
@@ -120,6 +120,104 @@ fn a_nullable_column_reads_nothing_again() {
 }
 
 #[test]
+fn a_database_gets_a_constant_default_without_a_load() {
+    let Some(mysql) = Server::mysql() else { return };
+    let postgres = Server::postgres();
+    for (source, target, to_text) in [(&mysql, &postgres, "MODIFY n TEXT"), (&postgres, &mysql, "ALTER n TYPE text")] {
+        let site = Site::new();
+        source.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10), (2, 20)");
+        write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+        let await_table = |job: &mut Running, last_column: &str, values: &str| {
+            let exists =
+                format!("SELECT 1 FROM information_schema.columns WHERE column_name = '{last_column}' AND table_name = 't'");
+            let exists = format!("{exists} AND table_schema IN ('copy', 'public')");
+            job.until("the column", || !target.sql_in("copy", &exists).is_empty());
+            await_rows(job, &source.sql(&format!("SELECT {values} FROM t")), || in_database(target, "t", values));
+        };
+
+        let mut job = start(&site);
+        await_table(&mut job, "v", "id, v");
+        source.sql("ALTER TABLE t ADD is_new BOOLEAN NOT NULL DEFAULT TRUE; UPDATE t SET is_new = FALSE WHERE id = 2");
+        await_table(&mut job, "is_new", "id, CASE WHEN is_new = '1' THEN 1 ELSE 0 END");
+        assert!(!job.notes().contains("read again"), "{}", job.notes());
+        job.stop();
+
+        // The log has rows without the columns, and the catalog no longer has one of the defaults.
+        source.sql(
+            "INSERT INTO t VALUES (3, 30, FALSE); UPDATE t SET v = 11 WHERE id = 1;
+             ALTER TABLE t ADD n INT DEFAULT -5, ADD price DECIMAL(5, 2) DEFAULT 1.5, ADD state VARCHAR(9) DEFAULT 'new';
+             ALTER TABLE t ALTER n SET DEFAULT 6; INSERT INTO t (id, state) VALUES (4, NULL)",
+        );
+        let mut job = start(&site);
+        let values = "id, coalesce(v, 0), n, price, coalesce(state, 'none')";
+        await_table(&mut job, "state", values);
+        assert!(!job.notes().contains("read again"), "{}", job.notes());
+
+        source.sql(&format!("ALTER TABLE t {to_text}; UPDATE t SET n = 'text' WHERE id = 1"));
+        await_table(&mut job, "state", values);
+    }
+}
+
+#[test]
+fn iceberg_3_gets_a_constant_default_without_a_load() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)");
+    write_job(&site, &source.copy("x", "ice.copy WITH ('format-version' = '3')", "ALL TABLES"));
+    let rows = || in_lake(&site, "ice/copy/t", "*");
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["1", "2"], rows);
+    source.sql(
+        "INSERT INTO t VALUES (3);
+         ALTER TABLE t ADD a bool DEFAULT true, ADD b int8 DEFAULT -5, ADD c numeric(5, 2) DEFAULT 1.5, ADD d text DEFAULT '7';
+         UPDATE t SET b = NULL WHERE id = 2",
+    );
+    await_rows(&mut job, &["1|true|-5|1.50|7", "2|true||1.50|7", "3|true|-5|1.50|7"], rows);
+    assert!(!job.notes().contains("read again"), "{}", job.notes());
+
+    let filtered = command(&site, &["query", "SELECT sum(id) AS ids FROM 'ice/copy/t' WHERE b = -5", "--format", "csv"]);
+    assert_eq!(filtered.rows, "ids\n4\n");
+    source.sql("ALTER TABLE t ALTER b TYPE text; UPDATE t SET b = 'x' WHERE id = 1");
+    await_rows(&mut job, &["1|x", "2|", "3|-5"], || in_lake(&site, "ice/copy/t", "id, b"));
+}
+
+#[test]
+fn an_excluded_column_is_not_copied_under_the_name_of_another() {
+    let Some(mysql) = Server::mysql() else { return };
+    for source in [mysql, Server::postgres()] {
+        let site = Site::new();
+        let rename = |table: &str, from: &str, to: &str| format!("ALTER TABLE {table} RENAME COLUMN {from} TO {to};");
+        for table in ["dropped", "replaced", "swapped"] {
+            source.sql(&format!(
+                "CREATE TABLE {table} (id INT PRIMARY KEY, hash TEXT, name TEXT); INSERT INTO {table} VALUES (1, 'q7Xk2', 'ada')"
+            ));
+        }
+        write_job(&site, &source.copy("x", TO_LAKE, r"ALL TABLES EXCLUDING COLUMN '.*\.hash'"));
+        let rows = |table: &str| in_lake(&site, &format!("ice/copy/{table}"), "*");
+
+        let mut job = start(&site);
+        for table in ["dropped", "replaced", "swapped"] {
+            await_rows(&mut job, &["1|ada"], || rows(table));
+        }
+        job.stop();
+
+        source.sql(&format!("ALTER TABLE replaced DROP name; {}", rename("replaced", "hash", "name")));
+        source.sql(&[("hash", "x"), ("name", "hash"), ("x", "name")].map(|(from, to)| rename("swapped", from, to)).concat());
+        source.sql("ALTER TABLE dropped DROP hash; INSERT INTO dropped VALUES (2, 'ben')");
+
+        let mut job = start(&site);
+        await_rows(&mut job, &["1|ada", "2|ben"], || rows("dropped"));
+        let notes = job.stop();
+        for table in ["replaced", "swapped"] {
+            assert!(notes.contains(&format!("`x.shop.{table}` is paused: it may have given an excluded column")), "{notes}");
+            assert_eq!(rows(table), ["1|ada"]);
+        }
+        assert!(!has_text(&site.path(""), "q7Xk2"));
+    }
+}
+
+#[test]
 fn a_new_column_does_not_get_the_values_of_another_with_its_name() {
     let source = Server::postgres();
     let site = Site::new();
@@ -167,6 +265,67 @@ fn a_target_whose_rows_do_not_fit_the_new_type_is_dropped_and_filled_again() {
 
         target.sql_in("copy", "DROP TABLE t");
         await_rows(&mut start(&site), &["1970-01-02"], || in_database(target, "t", "v"));
+    }
+}
+
+#[test]
+fn a_table_that_its_target_refuses_is_paused_alone() {
+    let Some(mysql) = Server::mysql() else { return };
+    let source = Server::postgres();
+    let postgres = Server::postgres();
+    for (target, flags) in [(&mysql, "--cores 2"), (&postgres, "--workers 2 --cores 1")] {
+        let site = Site::new();
+        source.sql(
+            "DROP TABLE IF EXISTS pages, times, orders; CREATE TABLE orders (id INT PRIMARY KEY);
+             CREATE TABLE pages (id text PRIMARY KEY, v INT); INSERT INTO pages VALUES ('a', 1);
+             CREATE TABLE times (id INT PRIMARY KEY, v BIGINT); INSERT INTO times VALUES (1, 86400)",
+        );
+        write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+        let start = || site.start(&format!("run job.sql --checkpoint-dir state {flags}"));
+        let values = |table: &str| in_database(target, table, "v");
+        let add_order = |job: &mut Running, id: u32| {
+            source.sql(&format!("INSERT INTO orders VALUES ({id})"));
+            await_rows(job, &[id.to_string()], || in_database(target, "orders", "count(*)"));
+        };
+        let await_pause = |job: &mut Running, table: &str| {
+            let warning = format!("`x.shop.{table}` is paused: it was refused by its target");
+            until(&warning, || {
+                assert!(!job.has_exited(), "{}", job.notes());
+                let notes = job.notes();
+                holds(notes.contains("TR-3275") && notes.contains(&warning), notes)
+            });
+        };
+
+        let mut job = start();
+        await_rows(&mut job, &["1"], || values("pages"));
+        await_rows(&mut job, &["86400"], || values("times"));
+        target.sql_in("copy", "ALTER TABLE pages ADD CONSTRAINT is_small CHECK (v < 5)");
+        source.sql("INSERT INTO pages VALUES ('b', 2), ('c', 7)");
+        await_pause(&mut job, "pages");
+        add_order(&mut job, 1);
+
+        source.sql("ALTER TABLE times ALTER v TYPE date USING to_timestamp(v) AT TIME ZONE 'UTC'");
+        await_pause(&mut job, "times");
+        add_order(&mut job, 2);
+        assert_eq!([values("pages"), values("times")], [["1"], ["86400"]]);
+
+        // A request that fails again takes nothing from the target, and a restart doesn't need its table.
+        job.stop();
+        target.sql_in("copy", "DROP TABLE times");
+        site.start("resync state pages").succeeds();
+        let mut job = start();
+        await_pause(&mut job, "pages");
+        add_order(&mut job, 3);
+        assert_eq!(values("pages"), ["1"]);
+
+        job.stop();
+        source.sql("UPDATE pages SET v = 3 WHERE id = 'c'");
+        site.start("resync state pages times").succeeds();
+        let mut job = start();
+        await_rows(&mut job, &["1", "2", "3"], || values("pages"));
+        await_rows(&mut job, &["1970-01-02"], || values("times"));
+        add_order(&mut job, 4);
+        job.stop();
     }
 }
 

@@ -74,12 +74,23 @@ pub(super) fn in_lake(site: &Site, folder: &str, values: &str) -> Vec<String> {
     out.rows.lines().skip(1).map(|line| line.replace(',', "|")).chain((out.exit != 0).then_some(out.notes)).collect()
 }
 
-/// Tables that foreign keys change, and one without a key.
+/// Tables that foreign keys change, one without a key, and one for values that targets lack.
 const UNUSUAL: &str = "CREATE TABLE parent (id INT PRIMARY KEY, v INT);
     CREATE TABLE child (id INT PRIMARY KEY, p INT, v INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE ON UPDATE CASCADE);
     CREATE TABLE note (id INT PRIMARY KEY, c INT, FOREIGN KEY (c) REFERENCES child (id) ON DELETE SET NULL);
-    CREATE TABLE journal (id INT, v INT);";
-const UNUSUAL_COLUMNS: [(&str, &[&str]); 4] = [("parent", &["v"]), ("child", &["p", "v"]), ("note", &["c"]), ("journal", &["v"])];
+    CREATE TABLE journal (id INT, v INT);
+    CREATE TABLE odd (id INT PRIMARY KEY, day DATE, label VARCHAR(9));";
+const UNUSUAL_COLUMNS: [(&str, &[&str]); 5] =
+    [("parent", &["v"]), ("child", &["p", "v"]), ("note", &["c"]), ("journal", &["v"]), ("odd", &["day", "label"])];
+
+/// A number that is the same in all systems, also where a value was replaced.
+fn comparable(column: &str) -> String {
+    match column {
+        "day" => "CASE WHEN day = DATE '2027-01-02' THEN 1 ELSE 0 END".to_owned(),
+        "label" => "char_length(label)".to_owned(),
+        _ => format!("coalesce({column}, -1)"),
+    }
+}
 
 /// Makes random changes, and knows each table's columns besides its key.
 struct Changes {
@@ -158,6 +169,26 @@ impl Changes {
         sql
     }
 
+    /// Values come and go that are no date or text elsewhere.
+    fn of_odd_values(&mut self, server: &Server) -> String {
+        let (mut sql, days, labels) = match server {
+            Server::Mysql(_) => ("SET sql_mode = '';".to_owned(), ["1980-00-00", "2027-01-02"], [r"a\0b", "a"]),
+            Server::Postgres(_) => (String::new(), ["infinity", "2027-01-02"], ["ab", "a"]),
+        };
+        for _ in 0..4 {
+            self.names += 1;
+            let id = self.names;
+            let [day, other_day] = [(); 2].map(|()| days[self.below(2)]);
+            let label = labels[self.below(2)];
+            let rest = self.below(3);
+            write!(sql, "UPDATE odd SET day = '{other_day}' WHERE id % 3 = {rest}; DELETE FROM odd WHERE id % 7 = {rest};")
+                .unwrap();
+            write!(sql, "INSERT INTO odd VALUES ({id}, '{day}', '{label}');").unwrap();
+        }
+
+        sql
+    }
+
     fn of_table(&mut self, server: &Server, kind: usize) -> String {
         let (table, mut columns) = self.any_table();
         let new = self.name("c");
@@ -199,7 +230,7 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
     let mut changes = Changes { seed, names: 0, tables: BTreeMap::new() };
     source.sql(&String::from_iter((0..3).map(|_| changes.create())));
     let identity = if matches!(source, Server::Postgres(_)) { "ALTER TABLE journal REPLICA IDENTITY FULL;" } else { "" };
-    source.sql(&[UNUSUAL, identity, &changes.of_unusual_tables()].concat());
+    source.sql(&[UNUSUAL, identity, &changes.of_unusual_tables(), &changes.of_odd_values(source)].concat());
 
     let copies = [("a", "ice.copy"), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
     let copies = copies.map(|(catalog, target)| source.copy(catalog, target, "ALL TABLES")).concat();
@@ -209,7 +240,7 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
     let await_rows = |job: &mut Running, changes: &Changes| {
         let usual = changes.tables.iter().map(|(table, columns)| (table.as_str(), columns.iter().map(String::as_str).collect()));
         for (table, columns) in UNUSUAL_COLUMNS.map(|(table, columns)| (table, columns.to_vec())).into_iter().chain(usual) {
-            let values = String::from_iter(columns.iter().map(|column| format!("coalesce({column}, -1), "))) + "id";
+            let values = String::from_iter(columns.iter().map(|column| comparable(column) + ", ")) + "id";
             let select = format!("SELECT {values} FROM {table}");
             let expected = sorted(source.sql(&select));
             let count = format!(
@@ -238,7 +269,12 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
     await_rows(&mut job, &changes);
 
     for round in 0..rounds(3, 12) {
+        if round % 3 == 1 {
+            source.sql("TRUNCATE odd");
+        }
+
         for kind in [2 * round, 2 * round + 5] {
+            source.sql(&changes.of_odd_values(source));
             source.sql(
                 &[changes.of_rows(), changes.of_table(source, kind), changes.of_unusual_tables(), changes.of_rows()].concat(),
             );
@@ -682,6 +718,7 @@ fn pods_ask_for_a_new_order_when_tables_change() {
     let Some(source) = Server::mysql() else { return };
     let site = Site::new();
     source.sql("CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 10), (2, 20)");
+    source.sql("SET sql_mode = ''; CREATE TABLE odd (id INT PRIMARY KEY, day DATE); INSERT INTO odd VALUES (1, '1980-00-00')");
 
     let mut pods = Pods::new(3);
     order(&mut pods, json!({"id": "first", "hasVolume": true}));
@@ -728,4 +765,9 @@ fn pods_ask_for_a_new_order_when_tables_change() {
     for series in [r#"{state="following",table="x.shop.a"}"#, r#"{state="paused",table="x.shop.b"}"#] {
         pods.await_metric(0, &format!("tiderace_table_state{series}"), |value| value == 1.0);
     }
+    pods.await_metric(0, r#"tiderace_table_replaced_values{table="x.shop.odd"}"#, |values| values == 1.0);
+
+    // The source reads nothing until the next order.
+    source.sql("ALTER TABLE a ADD z INT; INSERT INTO a (id) VALUES (3); INSERT INTO a (id) VALUES (4)");
+    pods.await_metric(0, r#"tiderace_connector_behind_records{kind="source",node="x.shop.a"}"#, |behind| behind >= 2.0);
 }

@@ -5,6 +5,8 @@ mod absent;
 mod alerts;
 pub(crate) mod copies;
 #[cfg(feature = "full")]
+mod database_loads;
+#[cfg(feature = "full")]
 mod database_tables;
 #[cfg(feature = "full")]
 mod databases;
@@ -41,6 +43,8 @@ mod spilled;
 #[cfg(feature = "full")]
 mod targets;
 mod transfer;
+#[cfg(feature = "full")]
+mod verified_copies;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};

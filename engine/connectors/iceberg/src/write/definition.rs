@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use iceberg::TableUpdate;
-use iceberg::spec::{FormatVersion, NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Transform};
+use iceberg::spec::{
+    FormatVersion, Literal, NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Transform, Type,
+};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::TableSpec;
-use tiderace_lake::table::{Definition, Outcome, SchemaChange};
+use tiderace_lake::table::{Definition, INITIAL_DEFAULT, Outcome, SchemaChange};
 
 use crate::catalog::NewTable;
 use crate::error::unsupported;
@@ -59,7 +61,10 @@ pub(crate) fn alter(base: &State, changes: &[SchemaChange]) -> Result<Outcome> {
     for change in changes {
         match change {
             SchemaChange::Add(field) => {
-                fields.push(iceberg_field(field.name(), field, &mut last_id).map_err(Diagnostic::internal)?)
+                let mut added = iceberg_field(field.name(), field, &mut last_id).map_err(Diagnostic::internal)?;
+                let default = field.metadata().get(INITIAL_DEFAULT).map(|text| literal(text, &added.field_type)).transpose()?;
+                Arc::make_mut(&mut added).initial_default = default.flatten();
+                fields.push(added);
             }
             SchemaChange::Relax(at) => Arc::make_mut(&mut fields[*at]).required = false,
             SchemaChange::Widen(at, to) => {
@@ -73,6 +78,14 @@ pub(crate) fn alter(base: &State, changes: &[SchemaChange]) -> Result<Outcome> {
     let mut updates = set_schema(table, fields, table.current_schema().identifier_field_ids().collect())?;
     updates.extend(mapping.map(|mapping| TableUpdate::SetProperties { updates: [(NAME_MAPPING.to_owned(), mapping)].into() }));
     base.shared.catalog.commit(&base.metadata, base.unchanged(), updates)
+}
+
+fn literal(text: &str, kind: &Type) -> Result<Option<Literal>> {
+    let json = match kind.as_primitive_type() {
+        Some(PrimitiveType::String | PrimitiveType::Decimal { .. }) => text.into(),
+        _ => serde_json::from_str(text).map_err(Diagnostic::internal)?,
+    };
+    Literal::try_from_json(json, kind).map_err(rejected)
 }
 
 /// Iceberg lets a field only be widened, so each of the columns becomes a new field of the same name.

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, FieldRef, Schema};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::data_type_name;
+use tiderace_connect::connect::copy::CopyOptions;
 use tiderace_connect::connect::{JobRun, TableSpec};
 
 use super::convert::{find, fits, origins};
 use super::options::{SCHEMA_EVOLUTION, SinkOptions};
 use super::retype::Retyping;
-use crate::table::{At, Definition, HAS_DEFAULT, Layout, SchemaChange, Snapshot, SnapshotRef, TableRef};
+use crate::table::{At, Definition, HAS_DEFAULT, INITIAL_DEFAULT, Layout, SchemaChange, Snapshot, SnapshotRef, TableRef};
 use crate::write::is_unreadable;
 
 /// The property of tables that a sink has created, and therefore maintains.
@@ -27,8 +28,8 @@ pub(super) struct Declared {
     pub table: TableRef,
     pub definition: Definition,
     pub options: SinkOptions,
-    /// It is a table of a copied database.
-    pub is_copy: bool,
+    /// Set for a table of a copied database.
+    pub copy: Option<Arc<CopyOptions>>,
 }
 
 /// A difference in words, and the change that would remove it.
@@ -62,7 +63,7 @@ impl Declared {
             partition_columns: spec.partitioned_by.clone(),
             properties: [(MANAGED.to_owned(), "true".to_owned())].into(),
         };
-        Ok(Self { name: spec.name.to_owned(), table, definition, options, is_copy: spec.options.copy().is_some() })
+        Ok(Self { name: spec.name.to_owned(), table, definition, options, copy: spec.options.copy().cloned() })
     }
 
     pub fn has_key(&self) -> bool {
@@ -70,7 +71,7 @@ impl Declared {
     }
 
     pub fn retyping(&self, run: &JobRun) -> Retyping {
-        let is_allowed = self.is_copy && self.options.evolves_schema && run.is_resync();
+        let is_allowed = self.copy.is_some() && self.options.evolves_schema && run.is_reload();
         Retyping(is_allowed.then(|| self.definition.schema.clone()))
     }
 
@@ -159,11 +160,19 @@ impl Declared {
         for (at, own) in declared.iter().enumerate().filter(|(at, _)| !origins.contains(&Some(*at))) {
             // Existing rows would have no key.
             let can_add = !self.definition.key.contains(&at) && find(layout.schema.fields(), own.name()).is_none();
-            let change = can_add.then(|| SchemaChange::Add(own.as_ref().clone().with_nullable(true)));
+            let change = can_add.then(|| SchemaChange::Add(self.added(own)));
             differences.push((format!("it has no column `{}`", own.name()), change));
         }
 
         differences
+    }
+
+    /// A declared column as the table gets it later.
+    fn added(&self, own: &Field) -> Field {
+        let mut field = own.clone().with_nullable(true);
+        let default = self.copy.as_ref().and_then(|copy| copy.default_of(own));
+        field.metadata_mut().extend(default.map(|value| (INITIAL_DEFAULT.to_owned(), value)));
+        field
     }
 
     /// A sink without `PARTITIONED BY` takes the table's partitioning.

@@ -71,7 +71,7 @@ impl LakeSink {
     }
 
     fn may_hold_back(&self) -> bool {
-        (self.declared.has_key() || self.declared.is_copy) && !self.declared.options.allows_partial_commits
+        (self.declared.has_key() || self.declared.copy.is_some()) && !self.declared.options.allows_partial_commits
     }
 }
 
@@ -93,6 +93,7 @@ impl PlannedSink for LakeSink {
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
+        capabilities.may_be_paused = self.declared.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {

@@ -37,11 +37,12 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
 
     let snapshot = declared.evolve(snapshot, &declared.retyping(run))?;
+    let has_written = marker.is_some() || earlier.is_some();
+    if run.checkpoints.is_some() && !has_written && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
+        run.note_filled_target(&declared.name, &declared.table.name());
+    }
+
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
-        if earlier.is_none() && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
-            let table = declared.table.name();
-            tracing::warn!(sink = declared.name, "{table} already has rows; keys that this job does not write stay in it");
-        }
         record = Some(TableRecord::create(declared, checkpoints, &*snapshot)?);
         run.persist_files()?;
     }

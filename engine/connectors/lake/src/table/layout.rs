@@ -15,6 +15,9 @@ pub const PHYSICAL_NAME: &str = "tiderace.physical-name";
 pub const FORMER_NAMES: &str = "tiderace.former-names";
 /// Field metadata: writers that have no value for the column must not write NULL.
 pub const HAS_DEFAULT: &str = "tiderace.has-default";
+/// Field metadata of a column that is added: the value of the table's rows there, as text. Only for Iceberg's version 3.
+#[doc(hidden)]
+pub const INITIAL_DEFAULT: &str = "tiderace.initial-default";
 /// Field metadata: the most characters that a value of a top-level column may have.
 pub const LENGTH_MAX: &str = "tiderace.length-max";
 

@@ -15,6 +15,8 @@ use tiderace_base::error::Result;
 
 pub use self::change::{Commit, Definition, LogEntry, Marker, Outcome, SchemaChange};
 pub use self::file::{ColumnStats, DataFile, Deletes, EqualityDeletes, NewFile, Value};
+#[doc(hidden)]
+pub use self::layout::INITIAL_DEFAULT;
 pub use self::layout::{FIELD_ID, FORMER_NAMES, HAS_DEFAULT, LENGTH_MAX, Layout, PHYSICAL_NAME, Partition, Partitioner};
 #[doc(hidden)]
 pub use self::written_deletes::WrittenDeletes;

@@ -88,6 +88,8 @@ pub struct Layout {
     columns: Vec<(Stored, Option<usize>)>,
     /// For each column, the place of its number. Empty if there are none.
     numbers: Vec<Option<usize>>,
+    /// The places that no column fills, if they are not NULL, with their values.
+    defaults: Vec<(usize, String)>,
     pub forms: Arc<[Form]>,
 }
 
@@ -113,7 +115,14 @@ impl Layout {
             columns[at].1 = Some(cell);
             forms[at].ok_or_else(|| format!("has an unsupported character set in its column '{name}'"))
         };
-        Ok(Self { forms: wanted.iter().enumerate().map(place).collect::<Result<_, String>>()?, columns, numbers: Vec::new() })
+        let forms = wanted.iter().enumerate().map(place).collect::<Result<_, String>>()?;
+        Ok(Self { forms, columns, numbers: Vec::new(), defaults: Vec::new() })
+    }
+
+    /// Gives these cells their values, if the map lacks their columns.
+    pub fn with_defaults<'a>(self, defaults: impl Iterator<Item = (usize, &'a str)>) -> Self {
+        let absent = defaults.filter(|(cell, _)| self.columns.iter().all(|(_, place)| *place != Some(*cell)));
+        Self { defaults: absent.map(|(cell, value)| (cell, value.to_owned())).collect(), ..self }
     }
 
     /// Adds a cell for the number of each of these `ENUM` or `SET` columns.
@@ -138,6 +147,11 @@ impl Layout {
     /// Reads the next row of an event.
     pub fn read(&self, input: &mut Cursor<'_>, row: &mut Row) -> Option<()> {
         row.reset(self.forms.len());
+        for (cell, value) in &self.defaults {
+            row.cells[*cell] = Some(row.bytes.len()..row.bytes.len() + value.len());
+            row.bytes.extend_from_slice(value.as_bytes());
+        }
+
         let nulls = input.take(self.columns.len().div_ceil(8)).filter(|nulls| !nulls.is_empty())?;
         for (at, (stored, cell)) in self.columns.iter().enumerate() {
             if nulls[at / 8] >> (at % 8) & 1 == 0 {

@@ -285,6 +285,7 @@ impl Log<'_, '_> {
             self.capture.tables.iter().enumerate().filter(|(_, table)| table.captured(self.variables).is_named(&database, &name));
         let layouts = tables.map(|(at, table)| {
             let layout = Layout::new(&map, &Vec::from_iter(table.description.names()), &table.offset.added, &self.charsets);
+            let layout = layout.map(|layout| layout.with_defaults(table.settings.defaults()));
             (at, layout.and_then(|layout| layout.with_numbers(&map, &table.description.numbered)))
         });
         let watches = self.capture.tables.iter().enumerate().filter_map(|(at, table)| {

@@ -1,9 +1,11 @@
 //! The thread that reads the tables of one server. After an outage it resumes from its last delivery, as a new run would.
 
 mod log;
+mod read_ahead;
 mod restore;
 mod snapshot;
 mod table;
+mod view;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,6 +46,8 @@ pub struct Capture {
     /// The size of the rows that were read since then, and at which they are delivered even within a transaction.
     bytes: usize,
     bytes_max: usize,
+    /// Those of this worker.
+    cores: usize,
     has_connected: bool,
     /// What the server had at the run's first connection, which the job's plan accounts for.
     planned: Option<GtidSet>,
@@ -56,6 +60,7 @@ impl Capture {
     pub fn new(
         mut tables: Vec<(Table, Option<LogOffset>)>,
         bytes_max: usize,
+        cores: usize,
         monitor: Arc<Monitor>,
         lag: Arc<Lag>,
     ) -> Result<Self> {
@@ -84,6 +89,7 @@ impl Capture {
             delivered_at: Instant::now(),
             bytes: 0,
             bytes_max: bytes_max.max(DELIVERY_BYTES_MIN),
+            cores,
             failures: 0,
         })
     }

@@ -2,11 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use tiderace_connect::connection::read_ahead::LARGE_TABLE_CHUNKS;
+
 use super::log::{self, CatchUp};
-use super::{Capture, Table};
+use super::view::{self, UNLOCK, View};
+use super::{Capture, Table, read_ahead};
 use crate::binlog::end_of_log;
 use crate::catalog::{Description, Variables, quoted_name};
-use crate::client::{Attempt, Connection, Cursor, Fault};
+use crate::client::{Attempt, Connection, Fault};
 use crate::offset::{Key, Progress};
 use crate::options::Start;
 use crate::rows::Row;
@@ -21,64 +24,79 @@ const VIEW_AGE_MIN: Duration = Duration::from_secs(1);
 const SKIPPED_VIEWS_MAX: u32 = 10;
 /// Chunks begin at this size and double, as the rows' size is unknown.
 const FIRST_CHUNK_ROWS: usize = 128;
-const CHUNK_BYTES_MAX: usize = 16 << 20;
-/// A delivery wakes the reader of each table, so with many tables it has several chunks.
-const READERS_PER_CHUNK: usize = 8;
-/// Frees a table's metadata lock, for which DDL would wait.
-const UNLOCK: &str = "ROLLBACK TO SAVEPOINT unlocked";
+
+/// The further connections that read large tables.
+struct Helpers {
+    connections: Vec<Connection>,
+    /// They are opened once, for the view after the one that has met a large table.
+    may_open: bool,
+    are_wanted: bool,
+}
 
 pub fn read(capture: &mut Capture, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
+    // They may be why the last attempt has failed, as when the user has few connections.
+    let mut helpers = Helpers { connections: Vec::new(), may_open: capture.failures == 0, are_wanted: false };
     while capture.tables.iter().any(Table::needs_snapshot) {
+        if std::mem::take(&mut helpers.are_wanted) {
+            helpers.may_open = false;
+            helpers.connections = read_ahead::open(capture, variables);
+        }
+
         let began = Instant::now();
-        if open_view(capture, connection, variables)? {
+        if open_view(capture, connection, &mut helpers.connections, variables)? {
             let is_copy = capture.tables.len() > 1 && capture.tables.iter().any(|table| table.tracker.is_some());
             let age_max = match capture.settings.start {
                 Start::Snapshot => Duration::MAX,
                 _ if is_copy => (began.elapsed() * VIEW_AGE_FACTOR).clamp(VIEW_AGE_MIN, VIEW_AGE_MAX),
                 _ => VIEW_AGE_MAX,
             };
-            read_in_view(capture, connection, age_max)?;
+            read_in_view(capture, connection, &mut helpers, age_max)?;
         }
 
         connection.execute("COMMIT")?;
+        helpers.connections.iter_mut().try_for_each(|helper| helper.execute("COMMIT"))?;
     }
 
     Ok(())
 }
 
-fn read_in_view(capture: &mut Capture, connection: &mut Connection, age_max: Duration) -> Attempt<()> {
-    let since = Instant::now();
-    let bytes_max = capture.bytes_max.min(CHUNK_BYTES_MAX);
+fn read_in_view(capture: &mut Capture, connection: &mut Connection, helpers: &mut Helpers, age_max: Duration) -> Attempt<()> {
+    let mut view = View::new(capture, age_max);
 
     // A small table of a copy doesn't wait for the end of a large one.
     let mut order = Vec::from_iter(0..capture.tables.len());
     order.sort_by_key(|at| capture.tables[*at].tracker.is_some() && capture.tables[*at].offset.progress != Progress::NotStarted);
 
-    let mut chunks = 0;
     for at in order {
         let mut rows = FIRST_CHUNK_ROWS;
-        while capture.tables[at].needs_snapshot() && since.elapsed() < age_max {
+        // A table is large if an earlier view has not finished it.
+        let mut chunks = if capture.tables[at].offset.progress == Progress::NotStarted { 0 } else { LARGE_TABLE_CHUNKS };
+        while capture.tables[at].needs_snapshot() && !view.is_over() {
             let table = &mut capture.tables[at];
-            if !table.settings.is_keyless_copy() {
+            let is_shared = chunks >= LARGE_TABLE_CHUNKS && read_ahead::connections_for(table, capture.cores) > 1;
+            if is_shared && helpers.may_open {
+                helpers.are_wanted = true;
+                return view.deliver(capture);
+            } else if is_shared && !helpers.connections.is_empty() {
+                read_ahead::read(capture, at, &mut view, connection, &mut helpers.connections)?;
+                break;
+            } else if !table.settings.is_keyless_copy() {
                 let bytes;
-                (rows, bytes) = read_chunk(table, connection, rows, bytes_max)?;
+                (rows, bytes) = read_chunk(table, connection, rows, view.bytes_max)?;
                 capture.bytes += bytes;
             } else if table.has_recent_rows && table.skipped_views < SKIPPED_VIEWS_MAX {
                 table.skipped_views += 1;
                 break;
             } else {
-                read_without_key(capture, at, connection, bytes_max)?;
+                read_without_key(capture, at, connection, view.bytes_max)?;
             }
 
             chunks += 1;
-            if chunks * READERS_PER_CHUNK >= capture.tables.len() || capture.bytes >= bytes_max / 2 {
-                capture.deliver()?;
-                chunks = 0;
-            }
+            view.end_chunk(capture)?;
         }
     }
 
-    if chunks > 0 { capture.deliver() } else { Ok(()) }
+    view.deliver(capture)
 }
 
 /// Reads a whole table in one query, as nothing tells where a chunk would end.
@@ -96,7 +114,7 @@ fn read_without_key(capture: &mut Capture, at: usize, connection: &mut Connectio
     let forms = table.description.forms.clone();
     let mut row = Row::default();
     while let Some(cells) = connection.next_row()? {
-        read_row(cells, forms.len(), &mut row)?;
+        row.read(cells, forms.len())?;
         capture.tables[at].batches.push(&row, &forms, 1, 0)?;
         capture.bytes += row.size();
         if capture.bytes >= bytes_max / 2 {
@@ -111,11 +129,16 @@ fn read_without_key(capture: &mut Capture, at: usize, connection: &mut Connectio
 
 /// Opens a read view, and brings the delivered rows to a position that includes all that it sees. `false`: too much has changed
 /// meanwhile, and another view is needed.
-fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Variables) -> Attempt<bool> {
+fn open_view(
+    capture: &mut Capture,
+    connection: &mut Connection,
+    helpers: &mut [Connection],
+    variables: &Variables,
+) -> Attempt<bool> {
     let has_log = capture.settings.start != Start::Snapshot;
     let visible = has_log.then(|| capture.await_position(connection, variables)).transpose()?;
-    connection.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")?;
-    connection.execute("SAVEPOINT unlocked")?;
+    view::begin(connection)?;
+    helpers.iter_mut().try_for_each(view::begin)?;
     let end = has_log.then(|| end_of_log(connection, capture.tables.iter().map(|table| &*table.settings))).transpose()?;
 
     for table in &mut capture.tables {
@@ -157,7 +180,7 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
             continue;
         }
 
-        read_row(cells, forms.len(), &mut row)?;
+        row.read(cells, forms.len())?;
         rows += 1;
         bytes += row.size();
         if table.recent.is_empty() || !table.recent.contains_key(&table.description.order.key_of(&row)) {
@@ -185,19 +208,8 @@ fn read_key(description: &Description, connection: &mut Connection, query: &str)
     let mut row = Row::default();
     let mut key = None;
     while let Some(cells) = connection.next_row()? {
-        read_row(cells, description.forms.len(), &mut row)?;
+        row.read(cells, description.forms.len())?;
         key = Some(description.order.key_of(&row));
     }
     Ok(key)
-}
-
-fn read_row(mut cells: Cursor<'_>, count: usize, row: &mut Row) -> Attempt<()> {
-    row.reset(count);
-    for at in 0..count {
-        if let Some(cell) = cells.cell().ok_or(Fault::Malformed("row"))? {
-            row.cells[at] = Some(row.bytes.len()..row.bytes.len() + cell.len());
-            row.bytes.extend_from_slice(cell);
-        }
-    }
-    Ok(())
 }

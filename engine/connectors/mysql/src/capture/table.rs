@@ -7,7 +7,7 @@ use std::sync::mpsc::SyncSender;
 use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::TableChange;
-use tiderace_connect::connect::copy::Tracker;
+use tiderace_connect::connect::copy::{ReplacedCount, Tracker};
 use tiderace_connect::connection::capture::Delivery;
 
 use crate::catalog::{Description, Variables};
@@ -183,7 +183,7 @@ impl Table {
             self.offset_mut().lists = std::mem::take(&mut self.description.lists);
         }
 
-        // The planner of a copy has checked that earlier rows have NULL there.
+        // The planner of a copy has checked that earlier rows have NULL or a default there.
         let may_gain_columns = has_rows && self.tracker.is_some();
         let offset = self.offset_mut();
         offset.added.extend(types.keys().filter(|name| may_gain_columns && !offset.types.contains_key(*name)).cloned());
@@ -244,7 +244,7 @@ impl Table {
         let own = (self.offset != self.delivered).then(|| self.offset.entry());
         let rows = self.batches.take()?;
         let state = self.tracker.as_mut().and_then(|tracker| {
-            tracker.count_replaced(self.batches.replaced.take());
+            tracker.count_replaced(std::mem::take(&mut self.batches.replaced));
             tracker.deliver(self.offset.is_complete())
         });
         let entries = log.into_iter().chain(own).chain(state).collect();
@@ -258,7 +258,7 @@ impl Table {
         self.offset = self.delivered.clone();
         self.undecided.clear();
         self.is_described = false;
-        self.batches.replaced.take();
+        self.batches.replaced = ReplacedCount::default();
         Ok(self.batches.take().map(drop)?)
     }
 }

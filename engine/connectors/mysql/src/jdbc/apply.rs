@@ -312,6 +312,10 @@ impl<'a> Changes<'a> {
         if keys.columns.is_empty() {
             return self.connection.execute(&format!("DELETE FROM {table}"));
         }
+        // A first load then needs no temporary table.
+        if !target.has_row(self.connection, None)? {
+            return Ok(());
+        }
         keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
 
         let name = keys.table.clone();

@@ -8,13 +8,15 @@ use std::time::Duration;
 use arrow::datatypes::Field;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::JobRun;
+use tiderace_connect::connect::column_type::ColumnType;
+use tiderace_connect::connect::column_type::Database::Mysql;
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::format::columns::sql_type;
 
 use super::session::Session;
 use super::sink::Settings;
 use super::target::refusal;
-use super::types::Type;
+use super::types;
 use super::url::TableName;
 use crate::client::{Attempt, Connection, Fault, Server, identifier, literal};
 use crate::column::Column;
@@ -59,7 +61,7 @@ pub fn prepare(connection: &mut Connection, settings: &Settings, run: &JobRun) -
 }
 
 /// Whether the run continues output that the table has got. If the target is new to the volume, [`super::ledger`] decides.
-fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
+pub fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
     match run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && !run.is_new_target() && !run.is_resync()) {
         Some(_) if settings.delivery.is_exactly_once == Some(false) => Ok(true),
         Some(checkpoints) => Ok(Outbox::open(&checkpoints.folder)?.sent()? > 0),
@@ -69,18 +71,23 @@ fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
 
 fn definition(Settings { table, schema, key, .. }: &Settings) -> Attempt<String> {
     let key_fields = || key.iter().map(|at| schema.field(*at));
-    let is_inexact =
-        |field: &&Field| field.data_type().is_floating() || field.data_type().is_numeric() && Type::of(field) == Type::Text;
+    let is_inexact = |field: &&Field| {
+        field.data_type().is_floating() || field.data_type().is_numeric() && Mysql.type_of(field) == ColumnType::Text
+    };
     if let Some(field) = key_fields().find(is_inexact) {
         let why = format!("can't have a key of type {} in its column '{}'", sql_type(field), field.name());
         return Err(refusal(table, &why, "declare another key, or leave the table out of the job"));
     }
 
-    let unbounded = key_fields().filter(|field| matches!(Type::of(field), Type::Text | Type::Bytes)).count();
+    let unbounded = key_fields().filter(|field| matches!(Mysql.type_of(field), ColumnType::Text | ColumnType::Bytes)).count();
     let bytes = KEY_BYTES_MAX.saturating_sub((key.len() - unbounded) * FIXED_BYTES_MAX) / unbounded.max(1);
     let mut parts = Vec::from_iter(schema.fields().iter().enumerate().map(|(at, field)| {
-        let kind = Type::of(field);
-        format!("{} {}", identifier(field.name()), if key.contains(&at) { kind.in_key(bytes) } else { kind.to_string() })
+        let kind = Mysql.type_of(field);
+        format!(
+            "{} {}",
+            identifier(field.name()),
+            if key.contains(&at) { types::in_key(&kind, bytes) } else { Mysql.name_of(&kind) }
+        )
     }));
     if !key.is_empty() {
         parts.push(format!("PRIMARY KEY ({})", Vec::from_iter(key_fields().map(|field| identifier(field.name()))).join(", ")));
@@ -91,7 +98,7 @@ fn definition(Settings { table, schema, key, .. }: &Settings) -> Attempt<String>
 
 enum Change<'a> {
     Add(&'a Field),
-    Widen(&'a Column, Type),
+    Widen(&'a Column, ColumnType),
 }
 
 /// Fails if no change makes the table fit.
@@ -103,7 +110,7 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
     let mut changes = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let name = field.name();
-        let declared = Type::of(field);
+        let declared = Mysql.type_of(field);
         let is_key = key.contains(&at);
         let Some(column) = stored.get(&name.to_lowercase()) else {
             if is_key {
@@ -116,22 +123,23 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
             continue;
         };
 
-        let kind = Type::stored(column);
+        let kind = types::stored(column);
         let message = || {
             let stored = &column.full_type;
             let declared = sql_type(field);
             format!("column '{name}' of table {table} has type {stored}, which can't be widened to {declared}")
         };
 
-        match kind.widened(declared) {
+        match Mysql.widened(&kind, &declared) {
             Some(wider) if wider == kind => {}
             // Unpublished deletes and the record of the greatest key depend on how the server prints a key.
-            Some(wider) if is_key && is_continued && fraction_digits(wider) != fraction_digits(kind) => {
+            Some(wider) if is_key && is_continued && fraction_digits(&wider) != fraction_digits(&kind) => {
                 return mismatch(message(), "as it is part of the key, that needs `tiderace resync`");
             }
             Some(wider) => changes.push(Change::Widen(column, wider)),
             None if may_convert(settings, run) && !is_key => changes.push(Change::Widen(column, declared)),
             None => {
+                let declared = Mysql.name_of(&declared);
                 let hint = format!(
                     "declare the type that the column has, or alter the column to {declared}; or drop it, and fill the table \
                      again with `tiderace resync`"
@@ -145,10 +153,11 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
 }
 
 /// `None` for a date, which has no time at all.
-fn fraction_digits(kind: Type) -> Option<usize> {
+fn fraction_digits(kind: &ColumnType) -> Option<i32> {
     match kind {
-        Type::Decimal(_, digits) | Type::Time(digits) | Type::Timestamp(digits, _) => Some(digits),
-        Type::Date | Type::Boolean => None,
+        ColumnType::Decimal(_, digits) => Some(*digits),
+        ColumnType::Time(digits) | ColumnType::Timestamp(digits, _) => Some(i32::from(*digits)),
+        ColumnType::Date | ColumnType::Boolean => None,
         _ => Some(0),
     }
 }
@@ -186,9 +195,17 @@ fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> 
 
     let stored = Column::of_table(connection, &table.condition())?;
     let clauses = changes(settings, run, &stored)?.into_iter().map(|change| match change {
-        Change::Add(field) => Ok(format!("ADD {} {}", identifier(field.name()), Type::of(field))),
+        Change::Add(field) => {
+            // A long text takes only an expression.
+            let expression = |text: &str| format!("({})", literal(text));
+            let default = settings.copy.as_ref().and_then(|copy| copy.default_clause(field, expression)).unwrap_or_default();
+            Ok(format!("ADD {} {}{default}", identifier(field.name()), Mysql.name_of(&Mysql.type_of(field))))
+        }
         Change::Widen(column, kind) => {
-            Ok(format!("MODIFY {} {kind}{}", identifier(&column.name), attributes(connection, table, column)?))
+            if may_convert(settings, run) {
+                remove_default(connection, table, column)?;
+            }
+            Ok(format!("MODIFY {} {}{}", identifier(&column.name), Mysql.name_of(&kind), attributes(connection, table, column)?))
         }
     });
 
@@ -211,7 +228,20 @@ fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> 
 
 /// Whether a column may get any type: the source has converted its own values, and all rows are about to be replaced.
 fn may_convert(settings: &Settings, run: &JobRun) -> bool {
-    settings.is_copy && run.is_resync()
+    settings.copy.is_some() && run.is_reload()
+}
+
+/// The default of a column that the sink has added may not fit its new type.
+fn remove_default(connection: &mut Connection, table: &TableName, column: &Column) -> Attempt<()> {
+    let with_default = connection.rows::<1>(&format!(
+        "SELECT 1 FROM information_schema.columns WHERE {} AND column_name = {} AND is_nullable = 'YES' AND column_default IS NOT NULL",
+        table.condition(),
+        literal(&column.name)
+    ))?;
+    if with_default.is_empty() {
+        return Ok(());
+    }
+    connection.execute(&format!("ALTER TABLE {table} ALTER {} SET DEFAULT NULL", identifier(&column.name)))
 }
 
 /// What follows the type in a column's definition, such as its default. `MODIFY` drops what it doesn't repeat.

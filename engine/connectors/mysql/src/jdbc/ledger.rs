@@ -250,6 +250,9 @@ impl Ledger {
         let created = self.target.open(connection)?;
         if run.has_updates() {
             connection.execute(&format!("DELETE FROM {} WHERE FALSE", self.target.name))?;
+            if !run.is_resync() && !evolution::has_written(&self.settings, run)? && self.target.has_row(connection, None)? {
+                run.note_filled_target(&self.settings.name, &format!("table {}", self.target.name));
+            }
         }
 
         self.published.as_ref().map_or(Ok(()), |published| published.claim(connection, token, Some(run)))?;

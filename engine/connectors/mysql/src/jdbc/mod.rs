@@ -6,6 +6,7 @@ mod evolution;
 mod ledger;
 mod records;
 mod sample;
+pub mod selection;
 mod session;
 mod sink;
 mod source;

@@ -10,6 +10,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::copy::CopyOptions;
 use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
@@ -44,8 +45,8 @@ pub struct Settings {
     pub delivery: Delivery,
     pub refusals: Refusals,
     pub evolves_schema: bool,
-    /// It is a table of a copied database.
-    pub is_copy: bool,
+    /// Set for a table of a copied database.
+    pub copy: Option<Arc<CopyOptions>>,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
 }
@@ -82,7 +83,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         delivery: Delivery::read(options)?,
         refusals: Refusals::new(Policy::of(options)),
         evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
-        is_copy: options.copy().is_some(),
+        copy: options.copy().cloned(),
         unsent: AtomicU64::new(0),
         address,
         table,
@@ -130,12 +131,13 @@ impl PlannedSink for Sink {
         capabilities.needs_one_publisher = true;
         capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
         capabilities.replaces_rows = !capabilities.is_at_least_once
-            && (!self.settings.key.is_empty() || self.settings.is_copy)
+            && (!self.settings.key.is_empty() || self.settings.copy.is_some())
             && !self.settings.delivery.allows_partial_commits;
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
+        capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
         self.settings.refusals.declare(capabilities);
     }

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::SplitId;
+use tiderace_connect::connect::key_selection::KeySelection;
 use tiderace_connect::connect::lookup::{ANSWER_BYTES_MAX, LookupClient, LookupRef, LookupTable};
 use tiderace_connect::connect::{
     CoreInit, LookupSource, PlannedSource, Rejected, SourceBatch, SourceCapabilities, SourceEvent, SourcePoll, SourceReader,
@@ -17,6 +18,7 @@ use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::FieldSet;
 use tiderace_connect::format::rejected;
 
+use super::selection;
 use super::target::{declared_columns, refusal};
 use super::url::{Address, TableName};
 use super::values::{Printer, has_key, print_row, spelling};
@@ -32,7 +34,7 @@ const NO_VALUE: &[u64] = &[1267, 1270, 1271, 1292, 1525, 3854, 3988];
 pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     let (address, name) = super::locate(spec)?;
     jdbc::pass_over_sink_options(spec.options);
-    Ok(Arc::new(Table { address, name, schema: spec.schema.clone() }))
+    Ok(Arc::new(Table { address, name, schema: spec.schema.clone(), keys: spec.options.selected_keys().cloned() }))
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +42,7 @@ struct Table {
     address: Address,
     name: TableName,
     schema: SchemaRef,
+    keys: Option<Arc<KeySelection>>,
 }
 
 impl Table {
@@ -133,7 +136,10 @@ impl Scan {
         let Some(query) = &mut self.query else {
             let query = self.query.insert(self.table.connect()?);
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
-            return query.connection.begin_query(&query.select);
+            let zone = self.table.address.zone;
+            let condition = self.table.keys.as_ref().and_then(|keys| selection::condition(keys, &query.columns, zone));
+            let filter = condition.map(|condition| format!(" WHERE {condition}")).unwrap_or_default();
+            return query.connection.begin_query(&format!("{}{filter}", query.select));
         };
 
         let mut bytes = 0;

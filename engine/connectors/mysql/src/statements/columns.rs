@@ -1,11 +1,21 @@
 //! What an `ALTER TABLE` does to a table's columns.
 
 use super::Token::{self, Mark};
+use super::defaults::{Initial, initial_value};
 use super::{Captured, Statement, Type, after, clauses};
 
 /// What a clause may be about besides columns and the keys that identify or change rows.
 const OTHER_OBJECTS: &str = "index|key|unique|fulltext|spatial|check|partition";
 const CONSTRAINTS: &str = "constraint|primary|foreign";
+
+/// A column that a table gains, with one value in all its rows.
+pub struct AddedColumn {
+    /// In lower case.
+    pub name: String,
+    pub kind: String,
+    /// As the server prints it; `None` for NULL.
+    pub value: Option<String>,
+}
 
 impl Statement {
     /// Whether it may change the table's columns, its primary key or its foreign keys.
@@ -17,8 +27,8 @@ impl Statement {
         })
     }
 
-    /// The columns that it adds with NULL in all rows: their names in lower case, and their types.
-    pub fn added_null_columns(&self, table: &Captured<'_>) -> Vec<(String, String)> {
+    /// The columns that it adds, if the statement alone tells their values.
+    pub fn added_constant_columns(&self, table: &Captured<'_>) -> Vec<AddedColumn> {
         let all = self.clauses_of(table);
         // They could give a new column a default.
         if all.iter().filter_map(|clause| clause.first()).any(|verb| verb.is("alter|modify|change")) {
@@ -35,8 +45,13 @@ impl Statement {
         });
 
         let column = |definition: &[Token]| {
-            let (name, rest) = definition.split_first().filter(|(_, rest)| leaves_null(rest))?;
-            Some((name.name()?.to_lowercase(), Type::parse(rest).to_string()))
+            let (name, rest) = definition.split_first()?;
+            let value = match initial_value(rest) {
+                Initial::Null => None,
+                Initial::Constant(value) if !self.has_backslash => Some(value),
+                Initial::Constant(_) | Initial::Unknown => return None,
+            };
+            Some(AddedColumn { name: name.name()?.to_lowercase(), kind: Type::parse(rest).to_string(), value })
         };
         definitions.filter_map(column).collect()
     }
@@ -51,15 +66,6 @@ impl Statement {
     }
 }
 
-/// Whether existing rows get NULL for a column with this type and these attributes.
-fn leaves_null(definition: &[Token]) -> bool {
-    let has = |keywords| definition.iter().any(|token| token.is(keywords));
-    let has_default = definition.windows(2).any(|pair| pair[0].is("default") && !pair[1].is("null"));
-    // A session may make a TIMESTAMP NOT NULL by default.
-    let is_implicitly_set = definition.first().is_none_or(|kind| kind.is("timestamp")) && !has("null");
-    !has_default && !is_implicitly_set && !has("not|as|auto_increment|serial|key")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,16 +78,26 @@ mod tests {
     }
 
     #[test]
-    fn only_columns_without_values_count_as_null() {
-        for (changes, names) in [
+    fn added_columns_have_the_values_that_the_server_prints() {
+        for (changes, columns) in [
             ("ADD Note VARCHAR(20) NULL COMMENT 'not null' AFTER id, ALGORITHM = INSTANT", "note"),
-            ("ADD COLUMN (a DECIMAL(5, 2) DEFAULT NULL, b INT DEFAULT 1, `index` TEXT), ADD INDEX i (a)", "a index"),
-            ("ADD a TIMESTAMP NULL, ADD b TIMESTAMP, ADD c INT NOT NULL, ADD d INT AS (1), ADD e SERIAL", "a"),
+            ("ADD COLUMN (a DECIMAL(5, 2) DEFAULT NULL, b INT DEFAULT 1, `index` TEXT), ADD INDEX i (a)", "a b=1 index"),
+            ("ADD a TIMESTAMP NULL, ADD b TIMESTAMP, ADD c INT NOT NULL, ADD d INT AS (1), ADD e SERIAL", "a c=0"),
+            (
+                "ADD a BOOL NOT NULL DEFAULT TRUE, ADD b BIGINT DEFAULT '-5' FIRST, ADD c DECIMAL(5, 2) DEFAULT -1.5",
+                "a=1 b=-5 c=-1.50",
+            ),
+            ("ADD a VARCHAR(9) DEFAULT 'it''s', ADD b CHAR(2) NOT NULL, ADD c ENUM('x', 'y') DEFAULT 'y'", "a=it's b= c=y"),
+            ("ADD a INT DEFAULT 1.5, ADD b INT DEFAULT 007, ADD c DECIMAL(5, 1) DEFAULT 1.25, ADD d INT DEFAULT (1 + 1)", ""),
+            ("ADD a ENUM('x') DEFAULT 'X', ADD b CHAR(2) DEFAULT 'a ', ADD c CHAR(2) DEFAULT 'a' 'b', ADD d DATE NOT NULL", ""),
+            ("ADD a INT DEFAULT -0, ADD b INT DEFAULT 1e3, ADD c CHAR(4) DEFAULT 'café', ADD d INT NOT NULL AUTO_INCREMENT", ""),
+            (r"ADD a CHAR(2) DEFAULT '\n'", ""),
             ("ADD a INT, ALTER a SET DEFAULT 5", ""),
             ("ADD CONSTRAINT a FOREIGN KEY (id) REFERENCES u (id)", ""),
         ] {
-            let added = with_statement(&format!("ALTER TABLE t {changes}"), Statement::added_null_columns);
-            assert_eq!(Vec::from_iter(added.into_iter().map(|(name, _)| name)).join(" "), names, "{changes}");
+            let added = with_statement(&format!("ALTER TABLE t {changes}"), Statement::added_constant_columns);
+            let shown = |column: AddedColumn| Vec::from_iter([column.name].into_iter().chain(column.value)).join("=");
+            assert_eq!(Vec::from_iter(added.into_iter().map(shown)).join(" "), columns, "{changes}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! What a statement in the log means for a captured table. The log has no rows for the changes that such statements make.
 
 mod columns;
+mod defaults;
 mod partitions;
 
 use tiderace_connect::connect::TableChange::{self, Dropped, Rewritten, Truncated};
@@ -126,6 +127,8 @@ pub struct Statement {
     database: String,
     /// Whether it would have failed rather than cut a value.
     is_strict: bool,
+    /// Its texts may then differ from their tokens.
+    has_backslash: bool,
 }
 
 /// What a statement has changed in a table's definition.
@@ -147,7 +150,7 @@ type Unlogged = (TableChange, String);
 
 impl Statement {
     pub fn new(sql: &str, database: &str, is_strict: bool) -> Self {
-        Self { tokens: tokens(sql), database: database.to_owned(), is_strict }
+        Self { tokens: tokens(sql), database: database.to_owned(), is_strict, has_backslash: sql.contains('\\') }
     }
 
     /// Fails if the table's rows may have changed.

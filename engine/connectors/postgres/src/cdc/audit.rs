@@ -14,7 +14,7 @@ use super::batch::Batch;
 use super::offset::{Table, Visibility};
 use super::options::{Settings, Start};
 use super::rewrite::Rewrite;
-use super::snapshot;
+use super::{chunk, snapshot};
 use crate::catalog::NUMERIC;
 use crate::connection::{Connection, list, parsed};
 use crate::fault::{Fault, PgResult, Stop};
@@ -87,7 +87,7 @@ impl Audit {
         scan.send_query(&format!(
             "{}; SELECT {} FROM {} t; COMMIT",
             snapshot::begin_statement([table], true),
-            list(settings.cells(table).map(snapshot::column)),
+            list(settings.cells(table).map(chunk::column)),
             table.alone()
         ))?;
 

@@ -3,11 +3,14 @@
 //! The capture stops before the first change that may have other columns. So it has read no value of a later column, and the next
 //! start may add that column without reading the table again.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::offset::Table;
+use crate::catalog::attributes;
 use crate::connection::{Connection, list, literal, parsed};
-use crate::fault::PgResult;
+use crate::fault::{Fault, PgResult};
 
 /// Stored in checkpoints.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,14 +40,14 @@ impl Baseline {
 
         let rows = connection.rows(&format!(
             "SELECT oid, relfilenode, relnatts, \
-               (SELECT json_agg(json_build_object('name', attname, 'kind', ARRAY[atttypid::bigint, atttypmod], \
-                   'is_generated', attgenerated <> '') ORDER BY attnum) \
+               (SELECT coalesce(json_agg(json_build_object('name', attname, 'kind', ARRAY[atttypid::bigint, atttypmod], \
+                   'is_generated', attgenerated <> '') ORDER BY attnum), '[]') \
                  FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) \
              FROM pg_class c WHERE oid IN ({})",
             list(oids.iter().map(u32::to_string))
         ))?;
         let baseline = |[oid, file, columns_ever, columns]: [String; 4]| {
-            let columns = serde_json::from_str(&columns).unwrap_or_default();
+            let columns = serde_json::from_str(&columns).map_err(|_| Fault::protocol())?;
             Ok((parsed(&oid)?, Self { file: parsed(&file)?, columns_ever: parsed(&columns_ever)?, columns }))
         };
         rows.into_iter().map(baseline).collect()
@@ -71,22 +74,36 @@ impl Baseline {
     }
 }
 
-/// Whether the table has gained some of these columns since its baseline, all without a value in its rows, and has read the others.
-pub fn has_gained_null_columns(connection: &mut Connection, table: &Table, columns: &[&str]) -> PgResult<bool> {
+/// If the table has gained some of these columns since its baseline, and has read the others: the values that earlier rows have there,
+/// apart from NULL.
+pub fn gained_columns(
+    connection: &mut Connection,
+    table: &Table,
+    columns: &[&str],
+) -> PgResult<Option<BTreeMap<String, String>>> {
     let gained = Vec::from_iter(columns.iter().filter(|name| table.columns.iter().all(|known| known.name != **name)));
     // Each partition has its own storage.
     let Some(baseline) = table.baseline.as_ref().filter(|_| !gained.is_empty() && !table.is_partitioned) else {
-        return Ok(false);
+        return Ok(None);
     };
 
-    let without_values: usize = connection.value(&format!(
-        "SELECT count(*) FROM pg_attribute WHERE attrelid = {} AND attnum > {} AND NOT atthasmissing AND attname IN ({})",
+    // The server keeps a constant default beside the rows, as an array of one element.
+    let found = connection.rows::<3>(&format!(
+        "SELECT attname, atthasmissing, array_to_string(attmissingval, '') FROM pg_attribute \
+         WHERE attrelid = {} AND attnum > {} AND attname IN ({})",
         table.oid,
         baseline.columns_ever,
         list(gained.iter().map(|name| literal(name)))
     ))?;
+    let are_all_new = found.len() == gained.len();
+    let with_value = found.into_iter().filter(|[_, has_value, _]| has_value == "t");
+    let defaults = BTreeMap::from_iter(with_value.map(|[name, _, value]| (name, value)));
+
+    // The target would get the blanks that the job removes.
+    let is_padded =
+        attributes(connection, table.oid)?.iter().any(|column| column.form.is_padded && defaults.contains_key(&column.name));
 
     // Read last, so that it also shows a rewrite that has cleared `atthasmissing`.
-    let now = Baseline::read(connection, &[table.oid])?;
-    Ok(without_values == gained.len() && now.iter().any(|(_, now)| now.extends(baseline)))
+    let is_extended = Baseline::read(connection, &[table.oid])?.iter().any(|(_, now)| now.extends(baseline));
+    Ok((are_all_new && !is_padded && is_extended).then_some(defaults))
 }

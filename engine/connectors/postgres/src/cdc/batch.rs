@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::Result;
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::copy::ReplacedCount;
 use tiderace_connect::connect::{Rejected, SourceBatch};
 use tiderace_connect::connection::capture::ROWS;
 use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind};
@@ -27,6 +28,7 @@ pub struct Batch {
     /// The weights of the valid rows.
     weights: Vec<i64>,
     rejected: Vec<Rejected>,
+    replaced: ReplacedCount,
     bytes: usize,
     /// The value of [`Origin::Unchanged`] in the current row.
     unchanged: Vec<u8>,
@@ -41,6 +43,7 @@ impl Batch {
             settings: settings.clone(),
             weights: Vec::new(),
             rejected: Vec::new(),
+            replaced: ReplacedCount::default(),
             bytes: 0,
             unchanged: Vec::new(),
             full: Vec::new(),
@@ -77,7 +80,7 @@ impl Batch {
                 (Origin::Cell(at), _) => {
                     let form = table.columns[settings.read[at]].form;
                     if append_or_replace(column, cells.get(at).copied().flatten(), form, settings)? {
-                        lock(&settings.replaced).add(&settings.name, column.field.name(), weight);
+                        self.replaced.add(column.field.name(), weight);
                     }
                 }
                 (Origin::Database, _) => return append(column, Some(&settings.server.database), TextForm::default()),
@@ -114,6 +117,7 @@ impl Batch {
             let weights = Weights::from_vec(std::mem::take(&mut self.weights));
             let rejected = std::mem::take(&mut self.rejected);
             self.full.push(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected });
+            lock(&self.settings.replaced).append(std::mem::take(&mut self.replaced));
             self.bytes = 0;
         }
         Ok(())

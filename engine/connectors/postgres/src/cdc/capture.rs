@@ -20,7 +20,7 @@ use super::merge::{Merge, SENDER_TIMEOUT};
 use super::offset::{LogOffset, Offset, Phase, Table};
 use super::options::{Start, TAKE_OVER};
 use super::publication::{self, CREATED_HERE};
-use super::{definition, follow, resume, setup, slot, snapshot, zombie};
+use super::{definition, follow, resume, setup, slot, snapshot, takeover, zombie};
 use crate::catalog::{PADDED_TEXT, find};
 use crate::connection::{Connection, parsed};
 use crate::fault::{Fault, PgResult, Stop, TICK, pause};
@@ -275,6 +275,11 @@ fn reads_the_same(a: &Offset, b: &Offset) -> bool {
 }
 
 impl Lane {
+    /// Those of this worker.
+    pub fn cores(&self) -> usize {
+        self.run.local_cores().len()
+    }
+
     fn warn_of_padding(&self) {
         for table in self.offset.iter().flat_map(|offset| &offset.tables) {
             let settings = &self.feed.members[table.member];
@@ -313,7 +318,7 @@ impl Lane {
 
         let state = |(member, out): (usize, &mut Outlet)| {
             let tracker = out.tracker.as_mut()?;
-            tracker.count_replaced(lock(&self.feed.members[member].replaced).take());
+            tracker.count_replaced(std::mem::take(&mut lock(&self.feed.members[member].replaced)));
             tracker.deliver(are_loaded[member])
         };
         self.outs.iter_mut().enumerate().map(state).collect()
@@ -454,7 +459,7 @@ impl Lane {
 
         let comment = self.comment(group);
         if !self.is_temporary {
-            self.claim_slot(sql, &comment)?;
+            self.claim_slot(sql, &comment, &offset.tables)?;
         }
         publication::prepare(sql, settings, &offset.tables, &comment, !self.is_temporary)?;
         definition::check(sql, &feed, &mut offset)?;
@@ -485,7 +490,7 @@ impl Lane {
     }
 
     /// Fails if a first start would discard changes that another consumer hasn't read.
-    fn claim_slot(&mut self, sql: &mut Connection, comment: &str) -> PgResult<()> {
+    fn claim_slot(&mut self, sql: &mut Connection, comment: &str, tables: &[Table]) -> PgResult<()> {
         let settings = self.feed.settings();
         let slot = &self.slot;
         let existing = setup::slot(sql, slot)?;
@@ -507,7 +512,8 @@ impl Lane {
                 _ => setup::is_unread(sql, slot)?,
             };
 
-            if !is_own && !self.feed.members.iter().any(|member| member.takes_over) {
+            let takes_over = self.feed.members.iter().any(|member| member.takes_over);
+            if !is_own && !takes_over {
                 let message = format!("replication slot '{slot}' already exists and may belong to another consumer");
                 let hint = format!(
                     "use a different 'slot.name'; or, if nothing else needs the slot, set '{TAKE_OVER}' = 'true' to discard its unread \
@@ -520,6 +526,9 @@ impl Lane {
                 return Err(setup::in_use(slot));
             }
 
+            if settings.start.has_snapshot() && !takes_over {
+                takeover::check(sql, settings, tables, &self.run)?;
+            }
             tracing::warn!(slot, "taking over an existing replication slot; its unread changes are discarded");
         }
 

@@ -11,6 +11,7 @@ use super::audit::{self, Audit, Recent, Scanned};
 use super::baseline::Baseline;
 use super::batch::{BATCH_ROWS, Batch};
 use super::capture::Update;
+use super::chunk::{column, typed};
 use super::definition::{self, changed};
 use super::feed::Feed;
 use super::offset::{Offset, Phase, Table};
@@ -19,7 +20,7 @@ use super::pgoutput::{Change, Message, Transaction, Tuple};
 use super::replay::Replay;
 use super::rewrite::{self, ABSENT};
 use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
-use super::snapshot::{column, ranges_of, typed};
+use super::snapshot::ranges_of;
 use crate::connection::{Connection, Row, list};
 use crate::fault::{Fault, PgResult, Stop, pause};
 use crate::message::Cell;
@@ -320,6 +321,7 @@ impl Log {
             Ok(unknown)
         };
 
+        let defaults = rewrite::absent_values(settings, table, indexes);
         let mut old = Row::new();
         let mut new = Row::new();
         let key = settings.read.len();
@@ -347,16 +349,20 @@ impl Log {
         }
 
         if retracts {
-            self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &old)?;
+            self.add(
+                Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false },
+                &old,
+                &defaults,
+            )?;
         }
 
         match fetched {
             Some(fetched) => {
                 let cell = |(at, sent): (usize, &Cell<'a>)| if unchanged.contains(&at) { fetched[at].as_deref() } else { *sent };
                 let row: Row<'_> = new.iter().enumerate().map(cell).collect();
-                self.add(Head { table: index, transaction, weight: 1, unchanged: SmallVec::new(), replaces }, &row)
+                self.add(Head { table: index, transaction, weight: 1, unchanged: SmallVec::new(), replaces }, &row, &defaults)
             }
-            None if has_new => self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &new),
+            None if has_new => self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &new, &defaults),
             None => {
                 // The delete of a row that is gone will take away what was never added.
                 self.offset.tables[index].checksum.take_if(|_| change.new.is_some());
@@ -365,7 +371,16 @@ impl Log {
         }
     }
 
-    fn add(&mut self, head: Head, cells: &[Cell<'_>]) -> PgResult<()> {
+    /// `defaults` are for the cells that the change lacks.
+    fn add(&mut self, head: Head, cells: &[Cell<'_>], defaults: &[(usize, String)]) -> PgResult<()> {
+        if !defaults.is_empty() {
+            let mut row: Row<'_> = cells.iter().copied().collect();
+            for (cell, value) in defaults {
+                row[*cell] = Some(value.as_str());
+            }
+            return self.add(head, &row, &[]);
+        }
+
         if self.offset.log.phase == Phase::Log {
             return self.push(&head, cells);
         }

@@ -8,6 +8,7 @@ mod audit;
 mod baseline;
 mod batch;
 mod capture;
+mod chunk;
 mod definition;
 mod feed;
 mod flush;
@@ -19,6 +20,7 @@ mod offset;
 mod options;
 mod pgoutput;
 mod publication;
+mod read_ahead;
 mod reader;
 mod replay;
 mod resume;
@@ -27,6 +29,7 @@ mod setup;
 mod slot;
 mod snapshot;
 mod spool;
+mod takeover;
 mod zombie;
 
 use std::sync::atomic::Ordering;
@@ -39,7 +42,7 @@ use tiderace_connect::connect::{
     Position, ReplicationSlot, Resumable, Slot, SourceCapabilities, SourceReader,
 };
 
-pub use baseline::has_gained_null_columns;
+pub use baseline::gained_columns;
 use feed::Feed;
 use group::{Group, Membership};
 pub use offset::Offset;

@@ -7,9 +7,11 @@ use arrow::datatypes::{DataType, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result, Span};
 use tiderace_connect::connect::OptionType::{self, Bool, Choice, Integer, Text};
 use tiderace_connect::connect::copy::{CopiedTable, CopyOptions, ReplacedCount, ReplacedValues};
+use tiderace_connect::connect::key_selection::KeySelection;
 use tiderace_connect::connect::log_progress::{LogKind, LogProgress};
 use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec, UNCHANGED};
+use tiderace_connect::connection::read_ahead::{self, Connections};
 
 use super::offset::Table;
 use crate::catalog::Attribute;
@@ -61,6 +63,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         .doc("Continue without checking the rows when `ALTER TABLE` rewrites a column. Values that a `USING` clause changed stay wrong."),
     OptionSpec::new("scan.incremental.snapshot.enabled", Choice(&["true"])).default("true").doc("Snapshots always resume from the last checkpoint."),
     OptionSpec::new(CHUNK, Integer).default("8096").doc("Rows per snapshot query."),
+    read_ahead::OPTION,
     OptionSpec::new("decoding.plugin.name", Choice(&["pgoutput"])).default("pgoutput").doc("The logical decoding plugin."),
     OptionSpec::new("connect.timeout", OptionType::Duration).default("30 s").doc("Timeout for connecting and logging in."),
     OptionSpec::new(HEARTBEAT, Text).default("10 s")
@@ -78,7 +81,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("debezium.*", "Not supported: the log is read without Debezium."),
     refused(
         "scan.incremental.*",
-        "Not supported: one reader takes the snapshot in primary key order, and no change is read twice.",
+        "Not supported: the snapshot is taken in primary key order, and no change is read twice.",
     ),
     refused("chunk-*", "Not supported: each chunk begins where the last one ended."),
     refused("scan.snapshot.fetch.size", "Not supported: rows are streamed."),
@@ -88,7 +91,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("scan.read-changelog-as-append-only.enabled", "Not supported: updates and deletes are never turned into inserts."),
     refused("server-time-zone", "Not supported: sessions always use UTC."),
     refused("connect.max-retries", "Not supported: a running job retries until the server is back."),
-    refused("connection.pool.size", "Not supported: each slot uses two connections."),
+    refused("connection.pool.size", "Not supported: each slot uses two connections, and a large table `scan.snapshot.connections` more."),
 ];
 
 /// The address may change: the checkpoint identifies the cluster.
@@ -100,6 +103,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     "connect.timeout",
     "debezium.database.*",
     CHUNK,
+    read_ahead::CONNECTIONS,
     HEARTBEAT,
     FAILOVER,
     TAKE_OVER,
@@ -180,6 +184,7 @@ pub struct Settings {
     pub is_aligned: bool,
     pub start: Start,
     pub chunk_rows: u64,
+    pub connections: Connections,
     pub heartbeat: Duration,
     /// The delivered columns.
     pub schema: SchemaRef,
@@ -191,6 +196,10 @@ pub struct Settings {
     pub upsert_key: Option<Vec<usize>>,
     /// Set if it follows a table of a copied database.
     pub copied: Option<Arc<CopiedTable>>,
+    /// Unlike `copied`, also set if it only takes a snapshot.
+    is_keyless_copy: bool,
+    /// The rows that a snapshot without the log may limit itself to.
+    pub selected_keys: Option<Arc<KeySelection>>,
     pub replaced_values: Option<ReplacedValues>,
     pub progress: LogProgress,
     /// Since the last delivery.
@@ -283,12 +292,15 @@ impl Settings {
             creates_publication,
             start,
             copied: CopiedTable::of(table).filter(|_| start == Start::Initial),
+            is_keyless_copy: options.copy().is_some() && table.primary_key.is_empty(),
+            selected_keys: options.selected_keys().filter(|_| start == Start::Snapshot).cloned(),
             replaced_values: options.copy().and_then(|copy| copy.replaced_values),
             progress: LogProgress::new(LogKind::Postgres, super::offset::log_position),
             replaced: Mutex::default(),
             chunk_rows: options
                 .parsed(CHUNK, "1 or more", |text| text.parse::<u32>().ok().filter(|rows| *rows > 0))?
                 .map_or(8096, u64::from),
+            connections: Connections::read(options)?,
             heartbeat: heartbeat.unwrap_or(Duration::from_secs(10)),
             schema: table.schema.clone(),
             upsert_key: is_upsert(options).then(|| table.primary_key.iter().filter_map(|at| physical(*at)).collect()),
@@ -320,7 +332,7 @@ impl Settings {
 
     /// Whether it emits only inserts, and asks for another load after any other change.
     pub fn is_keyless_copy(&self) -> bool {
-        self.copied.as_ref().is_some_and(|table| !table.has_key)
+        self.is_keyless_copy
     }
 
     /// The job's type for one of [`Self::cells`]; `None` if that is only read as a part of the key.

@@ -19,7 +19,7 @@ use crate::fault::PgResult;
 
 /// How many rows of a rewritten table are searched for one that is older than the rewrite.
 const SAMPLE_ROWS: usize = 10_000;
-/// In place of an index, for a column that was added after a change. It is NULL there.
+/// In place of an index, for a column that was added after a change. It is NULL there, or has a default.
 pub const ABSENT: usize = usize::MAX;
 
 /// A rewrite whose effect is not yet known. Stored in checkpoints.
@@ -121,6 +121,14 @@ pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i3
     }
 
     Ok(found)
+}
+
+/// The [`ABSENT`] cells that are not NULL, with their values. `indexes` is from [`find_cells`].
+pub fn absent_values(settings: &Settings, table: &Table, indexes: &[usize]) -> Vec<(usize, String)> {
+    let defaults = settings.copied.as_ref().map(|copied| &copied.options.defaults);
+    let Some(defaults) = defaults.filter(|defaults| !defaults.is_empty()) else { return Vec::new() };
+    let absent = settings.cells(table).enumerate().filter(|(cell, _)| indexes[*cell] == ABSENT);
+    absent.filter_map(|(cell, column)| Some((cell, defaults.get(&column.name)?.clone()))).collect()
 }
 
 fn find_rewritten(

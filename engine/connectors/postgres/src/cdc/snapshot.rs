@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use tiderace_connect::connect::SourceBatch;
+use tiderace_connect::connection::read_ahead::{LARGE_TABLE_CHUNKS, PART_BYTES_MAX};
 
-use super::audit;
-use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
+use super::batch::{BATCH_BYTES_MAX, Batch};
 use super::capture::{Capture, Update};
+use super::chunk::{ChunkReader, Key, Part, typed};
 use super::offset::{KeyRange, Offset, Phase, Table, Visibility};
 use super::options::Start;
-use super::setup;
-use crate::catalog::Attribute;
-use crate::connection::{Connection, identifier, list, literal, parsed};
+use super::{read_ahead, setup};
+use crate::connection::{Connection, list, parsed};
 use crate::fault::PgResult;
 
 /// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
@@ -52,7 +52,7 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Off
         if !unread.is_empty() {
             let seen = connection.value(&begin_statement(unread.iter().map(|at| &offset.tables[*at]), true))?;
             for at in unread {
-                read_range(capture, connection, offset, at, &seen, None, &mut undelivered)?;
+                Range::new(capture, offset, at, &seen, &mut undelivered).read(connection, None)?;
             }
             connection.execute("COMMIT")?;
         }
@@ -71,7 +71,7 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Off
                 let seen = connection.value(&begin_statement([table], capture.lane().is_temporary || table.key.is_empty()))?;
                 offset.log.snapshot_lsn = connection.value("SELECT pg_current_wal_insert_lsn() - '0/0'")?;
                 let end = slice_end.unwrap_or_else(|| Instant::now() + TRANSACTION_MAX);
-                read_range(capture, connection, offset, at, &seen, Some(end), &mut undelivered)?;
+                Range::new(capture, offset, at, &seen, &mut undelivered).read(connection, Some(end))?;
                 connection.execute("COMMIT")?;
             }
         }
@@ -96,81 +96,72 @@ pub fn begin_statement<'a>(tables: impl IntoIterator<Item = &'a Table>, must_las
     )
 }
 
-/// A column of the table with the alias `t`.
-pub fn column(attribute: &Attribute) -> String {
-    format!("t.{}", identifier(&attribute.name))
+/// The keys of a table that one transaction reads.
+struct Range<'a> {
+    capture: &'a mut Capture,
+    offset: &'a mut Offset,
+    /// The index of the table, and of this among its ranges.
+    table: usize,
+    number: usize,
+    seen: &'a Visibility,
+    undelivered: &'a mut Undelivered,
 }
 
-/// Begins no chunk after `end`. A table without a key is one chunk.
-fn read_range(
-    capture: &mut Capture,
-    connection: &mut Connection,
-    offset: &mut Offset,
-    at: usize,
-    seen: &Visibility,
-    end: Option<Instant>,
-    undelivered: &mut Undelivered,
-) -> PgResult<()> {
-    let table = offset.tables[at].clone();
-    let settings = capture.lane().feed.members[table.member].clone();
-    let mut columns = Vec::from_iter(settings.cells(&table).map(column));
-    let key = list(table.key.iter().map(column));
+impl<'a> Range<'a> {
+    fn new(
+        capture: &'a mut Capture,
+        offset: &'a mut Offset,
+        table: usize,
+        seen: &'a Visibility,
+        undelivered: &'a mut Undelivered,
+    ) -> Self {
+        Self { number: offset.tables[table].ranges.len(), capture, offset, table, seen, undelivered }
+    }
 
-    // The server needn't print the key twice.
-    let (read, of_key) = columns.split_at(settings.read.len());
-    let repeated: Option<Vec<usize>> = of_key.iter().map(|part| read.iter().position(|column| column == part)).collect();
-    let repeated = repeated.unwrap_or_default();
-    columns.truncate(columns.len() - repeated.len());
+    /// Begins no chunk after `end`. Without one there is no log, and a pooler may be in the way, so it uses one connection.
+    fn read(mut self, connection: &mut Connection, end: Option<Instant>) -> PgResult<()> {
+        let table = self.offset.tables[self.table].clone();
+        let settings = self.capture.lane().feed.members[table.member].clone();
+        let connections = settings.connections.count(self.capture.lane().cores());
+        let mut batch = Batch::new(&settings)?;
+        let mut reader = ChunkReader::new(table, settings, BATCH_BYTES_MAX);
 
-    let columns = list(columns);
-    let chunk_rows = if table.key.is_empty() { u64::MAX } else { settings.chunk_rows };
-    let mut last = table.ranges.last().and_then(|range| range.through.clone());
-    let mut batch = Batch::new(&settings)?;
-    let mut checksum = table.checksum;
-    let mut deliver = |batch: &mut Batch, through: Option<Vec<String>>, checksum: Option<u64>, bytes: usize| {
-        offset.tables[at].checksum = checksum;
-        let ranges = &mut offset.tables[at].ranges;
-        ranges.truncate(table.ranges.len());
-        ranges.push(KeyRange { through, seen: seen.clone() });
-        undelivered.add(table.member, batch.take()?, bytes);
-        let is_due = undelivered.batches * READERS_PER_BATCH >= capture.group.sources() || undelivered.bytes >= BATCH_BYTES_MAX;
-        if is_due { undelivered.deliver(capture, offset) } else { Ok(()) }
-    };
-
-    loop {
-        let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
-        let chunk = if table.key.is_empty() { String::new() } else { format!("{behind} ORDER BY {key} LIMIT {chunk_rows}") };
-        connection.send_query(&format!("SELECT {columns} FROM {} t {chunk}", table.alone()))?;
-
-        let mut rows = 0_u64;
-        let mut bytes = 0;
-        while let Some(mut cells) = connection.row()? {
-            for at in &repeated {
-                cells.push(cells.get(*at).copied().flatten());
+        // A table is large if an earlier transaction has not finished it.
+        let mut chunks = if self.number > 0 { LARGE_TABLE_CHUNKS } else { 0 };
+        loop {
+            let after = self.last_key();
+            if let Some(end) = end.filter(|_| chunks == LARGE_TABLE_CHUNKS && connections > 1) {
+                let mut helpers = read_ahead::open(connection, &reader, connections, &self.capture.stop)?;
+                if !helpers.is_empty() {
+                    reader.part_bytes_max = PART_BYTES_MAX;
+                    return read_ahead::read(connection, &mut helpers, &reader, after, end, |part| self.take(part));
+                }
             }
-            batch.push(&table, &cells, None, 1, 0)?;
-            checksum = checksum.map(|sum| sum.wrapping_add(audit::hash(&settings, &table, &cells)));
-            rows += 1;
-            bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
 
-            if rows == chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
-                last = Some(cells.iter().skip(settings.read.len()).map(|cell| cell.unwrap_or_default().to_owned()).collect());
-                deliver(&mut batch, last.clone(), checksum, std::mem::take(&mut bytes))?;
+            reader.read(connection, &mut batch, after.as_ref(), |part| self.take(part))?;
+            chunks += 1;
+            if !self.offset.tables[self.table].is_unread() || end.is_some_and(|end| Instant::now() >= end) {
+                return Ok(());
             }
-        }
-
-        if rows < chunk_rows {
-            return deliver(&mut batch, None, checksum, bytes);
-        }
-        if end.is_some_and(|end| Instant::now() >= end) {
-            return Ok(());
         }
     }
-}
 
-/// The values of a key as expressions of its columns' types.
-pub fn typed(table: &Table, key: &[impl AsRef<str>]) -> String {
-    list(key.iter().zip(&table.key).map(|(value, attribute)| format!("{}::{}", literal(value.as_ref()), attribute.cast)))
+    fn last_key(&self) -> Option<Key> {
+        self.offset.tables[self.table].ranges.last()?.through.clone()
+    }
+
+    fn take(&mut self, part: Part) -> PgResult<()> {
+        let table = &mut self.offset.tables[self.table];
+        table.checksum = table.checksum.map(|sum| sum.wrapping_add(part.checksum));
+        table.ranges.truncate(self.number);
+        table.ranges.push(KeyRange { through: part.through, seen: self.seen.clone() });
+
+        let undelivered = &mut *self.undelivered;
+        undelivered.add(table.member, part.batches, part.bytes);
+        let is_due =
+            undelivered.batches * READERS_PER_BATCH >= self.capture.group.sources() || undelivered.bytes >= BATCH_BYTES_MAX;
+        if is_due { undelivered.deliver(self.capture, self.offset) } else { Ok(()) }
+    }
 }
 
 /// The range in which each key lies, unless it is unread. Only the server knows the order of its types and collations.

@@ -5,11 +5,13 @@
 use arrow::datatypes::Field;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::JobRun;
+use tiderace_connect::connect::column_type::Database::Postgres;
+use tiderace_connect::connect::column_type::POSTGRES_KEPT_TYPES;
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::format::columns::sql_type;
 
 use super::sink::Settings;
-use super::types::Type;
+use super::types;
 use crate::catalog::full_name;
 use crate::connection::{Connection, identifier, list, literal};
 use crate::fault::{Fault, PgResult, Stop, pause};
@@ -65,7 +67,7 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
 
 /// The type of a new column.
 fn type_for(settings: &Settings, field: &Field) -> String {
-    kept_type(settings, field).map_or_else(|| Type::of(field).to_string(), str::to_owned)
+    kept_type(settings, field).map_or_else(|| Postgres.name_of(&Postgres.type_of(field)), str::to_owned)
 }
 
 /// See [`CopyOptions::column_types`](tiderace_connect::connect::copy::CopyOptions::column_types).
@@ -74,7 +76,7 @@ fn kept_type<'a>(settings: &'a Settings, field: &Field) -> Option<&'a str> {
 }
 
 /// Whether the run continues output that the table has got. If the target is new to the volume, [`super::known_table`] decides.
-fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
+pub fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
     match run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && !run.is_new_target() && !run.is_resync()) {
         Some(_) if settings.delivery.is_exactly_once == Some(false) => Ok(true),
         Some(checkpoints) => Ok(Outbox::open(&checkpoints.folder)?.sent()? > 0),
@@ -84,11 +86,11 @@ fn has_written(settings: &Settings, run: &JobRun) -> Result<bool> {
 
 /// Whether a column may get any type: the source has converted its own values, and all rows are about to be replaced.
 fn may_convert(settings: &Settings, run: &JobRun) -> bool {
-    settings.copy.is_some() && run.is_resync()
+    settings.copy.is_some() && run.is_reload()
 }
 
-fn cannot_convert(table: &str, statement: &str) -> Diagnostic {
-    Diagnostic::new(Code::TableMismatch, format!("the rows of table {table} don't fit the source's new types: {statement}"))
+fn cannot_convert(table: &str, why: &str) -> Diagnostic {
+    Diagnostic::new(Code::TableMismatch, format!("the rows of table {table} don't fit the source's new types: {why}"))
         .hint("drop or rename that table, and start the job again; it then copies all rows")
 }
 
@@ -108,7 +110,7 @@ pub fn changes(connection: &mut Connection, settings: &Settings, run: &JobRun, t
     let mut clauses = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let wanted = field.name();
-        let declared = Type::of(field);
+        let declared = Postgres.type_of(field);
 
         // As in `catalog::find`, unless another declared column has that very name.
         let mut like = stored.iter().filter(|[name, ..]| name.eq_ignore_ascii_case(wanted));
@@ -119,23 +121,27 @@ pub fn changes(connection: &mut Connection, settings: &Settings, run: &JobRun, t
                 let hint = "declare the table's own key; or drop the table, and fill it again with `tiderace resync`";
                 return Err(Diagnostic::new(Code::TableMismatch, message).hint(hint).into());
             }
-            clauses.push(format!("ADD {} {}", identifier(wanted), type_for(settings, field)));
+            let default = settings.copy.as_ref().and_then(|copy| copy.default_clause(field, literal)).unwrap_or_default();
+            clauses.push(format!("ADD {} {}{default}", identifier(wanted), type_for(settings, field)));
             continue;
         };
 
-        let kind = Type::parse(base);
-        let converted = || format!("ALTER {0} TYPE {1} USING {0}::{1}", identifier(name), type_for(settings, field));
+        let kind = types::parse(base);
+        // `USING` doesn't convert a default.
+        let converted =
+            || format!("ALTER {0} DROP DEFAULT, ALTER {0} TYPE {1} USING {0}::{1}", identifier(name), type_for(settings, field));
         let has_left_kept_type =
-            matches!(base.as_str(), "numeric" | "uuid" | "jsonb") && kept_type(settings, field).is_some_and(|kept| kept != base);
-        match kind.widened(&declared) {
+            POSTGRES_KEPT_TYPES.contains(&base.as_str()) && kept_type(settings, field).is_some_and(|kept| kept != base);
+        match Postgres.widened(&kind, &declared) {
             _ if may_convert && has_left_kept_type => clauses.push(converted()),
             Some(wider) if wider == kind => {}
             // A domain would lose its constraints.
-            Some(wider) if shown == base => clauses.push(format!("ALTER {} TYPE {wider}", identifier(name))),
+            Some(wider) if shown == base => clauses.push(format!("ALTER {} TYPE {}", identifier(name), Postgres.name_of(&wider))),
             None if may_convert && shown == base => clauses.push(converted()),
             _ => {
                 let message =
                     format!("column '{name}' of table {table} has type {shown}, which can't be widened to {}", sql_type(field));
+                let declared = Postgres.name_of(&declared);
                 let hint = format!(
                     "declare the type that the column has, or alter the column to {declared}; or drop it, and fill the table \
                      again with `tiderace resync`"
@@ -167,11 +173,11 @@ pub fn alter(connection: &mut Connection, settings: &Settings, run: &JobRun, tab
 
         match altered {
             Err(Fault::Unavailable(_)) if u64::from(failures) < settings.delivery.retries_max => connection.until(b'Z')?,
-            Err(Fault::Refused { state, .. })
+            Err(Fault::Refused { state, message })
                 if may_convert(settings, run) && (state == CANNOT_COERCE || state.starts_with(DATA_EXCEPTION)) =>
             {
                 settings.waiting.set(None);
-                return Err(cannot_convert(table, &statement).into());
+                return Err(cannot_convert(table, &message).into());
             }
             other => {
                 settings.waiting.set(None);

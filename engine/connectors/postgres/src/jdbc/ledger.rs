@@ -12,6 +12,7 @@ use super::block::Target;
 use super::fence::EVICT_AFTER;
 use super::ordered::Stages;
 use super::refusals::Handling;
+use super::stamps::may_have_rows;
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal, parsed, refusal};
 use crate::fault::{PgResult, TICK};
@@ -218,6 +219,14 @@ pub struct Load<'a> {
     pub stamp: Option<String>,
 }
 
+impl Load<'_> {
+    /// An empty table has nothing to reconcile, so its rows need not be staged.
+    fn may_delete_other_keys(&self, connection: &mut Connection) -> PgResult<bool> {
+        let replaces_by_key = SinkCapabilities::is_replacement(self.pieces) && !self.target.key.is_empty();
+        Ok(replaces_by_key && may_have_rows(connection, &self.target.table)?)
+    }
+}
+
 /// The loads of one table, or of tables that foreign keys link.
 pub struct LoadSet<'a> {
     pub server: &'a Server,
@@ -235,9 +244,9 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
     for LoadSet { server, loads, is_ordered } in sets {
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
-        let replaces_by_key = |load: &Load<'_>| SinkCapabilities::is_replacement(load.pieces) && !load.target.key.is_empty();
-        let is_ordered = *is_ordered || loads.iter().any(replaces_by_key);
-        for load @ Load { ledger, target, refusals, pieces, stamp } in loads {
+        let have_other_keys = loads.iter().map(|load| load.may_delete_other_keys(connection)).collect::<PgResult<Vec<_>>>()?;
+        let is_ordered = *is_ordered || have_other_keys.contains(&true);
+        for (Load { ledger, target, refusals, pieces, stamp }, has_other_keys) in loads.iter().zip(have_other_keys) {
             let Ledger { table, id, .. } = ledger;
             let at = refused.len();
             refused.push(Refused::new(refusals.rule.policy));
@@ -258,7 +267,7 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
 
             if is_ordered {
                 ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
-                if replaces_by_key(load) {
+                if has_other_keys {
                     stages.delete_other_rows(connection, at, refusals, target)?;
                 }
             } else {

@@ -31,7 +31,7 @@ use super::link::Link;
 use super::ordered::{self, Stages};
 use super::receipts::Receipts;
 use super::refusals::Handling;
-use super::stamps::Stamps;
+use super::stamps::{Stamps, has_rows};
 use crate::catalog::full_name;
 use crate::connection::Connection;
 use crate::fault::{PgResult, Stop};
@@ -277,6 +277,11 @@ impl JdbcSink {
         Handling::default().apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
 
+        let keeps_other_rows = run.has_updates() && !run.is_resync() && run.worker() == 0;
+        if keeps_other_rows && !evolution::has_written(settings, run)? && has_rows(&mut connection, &table)? {
+            run.note_filled_target(&settings.name, &format!("table {table}"));
+        }
+
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
 
@@ -348,6 +353,7 @@ impl PlannedSink for JdbcSink {
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
+        capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
         self.settings.refusals.rule.declare(capabilities);
     }

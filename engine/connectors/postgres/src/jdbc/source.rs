@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::SplitId;
+use tiderace_connect::connect::key_selection::KeySelection;
 use tiderace_connect::connect::lookup::LookupRef;
 use tiderace_connect::connect::{
     CoreInit, LookupSource, PlannedSource, Rejected, SourceBatch, SourceCapabilities, SourceEvent, SourcePoll, SourceReader,
@@ -20,6 +21,7 @@ use crate::catalog::{Attribute, describe};
 use crate::connection::{Connection, identifier, list};
 use crate::fault::{Fault, PgResult, Stop};
 use crate::message::Cell;
+use crate::selection;
 use crate::server::Server;
 use crate::values::append;
 
@@ -32,7 +34,7 @@ const REST: SplitId = SplitId(1);
 pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     let (server, table) = super::address(spec)?;
     super::jdbc::pass_over_sink_options(spec.options);
-    Ok(Arc::new(JdbcSource { server, table, schema: spec.schema.clone() }))
+    Ok(Arc::new(JdbcSource { server, table, schema: spec.schema.clone(), keys: spec.options.selected_keys().cloned() }))
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +42,7 @@ pub struct JdbcSource {
     server: Server,
     table: String,
     pub schema: SchemaRef,
+    keys: Option<Arc<KeySelection>>,
 }
 
 impl JdbcSource {
@@ -106,7 +109,10 @@ impl Scan {
     fn read(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> PgResult<()> {
         let Some(connection) = &mut self.connection else {
             let (connection, table, attributes) = self.source.connect()?;
-            let select = format!("SELECT {} FROM {table}", list(attributes.iter().map(|of| identifier(&of.name))));
+            let find = |name: &str| attributes.get(self.source.schema.index_of(name).ok()?);
+            let condition = self.source.keys.as_ref().and_then(|keys| selection::condition(keys, find));
+            let filter = condition.map(|condition| format!(" t WHERE {condition}")).unwrap_or_default();
+            let select = format!("SELECT {} FROM {table}{filter}", list(attributes.iter().map(|of| identifier(&of.name))));
             self.attributes = attributes;
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
             return self.connection.insert(connection).send_query(&select);

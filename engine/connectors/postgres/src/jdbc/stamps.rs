@@ -99,5 +99,14 @@ impl Stamps {
 }
 
 pub fn may_have_rows(connection: &mut Connection, target: &str) -> PgResult<bool> {
-    Ok(!may_read(connection, target)? || connection.value::<bool>(&format!("SELECT (EXISTS (SELECT FROM {target}))::text"))?)
+    Ok(!may_read(connection, target)? || exists_row(connection, target)?)
+}
+
+/// `false` if the role may not read the table.
+pub fn has_rows(connection: &mut Connection, target: &str) -> PgResult<bool> {
+    Ok(may_read(connection, target)? && exists_row(connection, target)?)
+}
+
+fn exists_row(connection: &mut Connection, target: &str) -> PgResult<bool> {
+    connection.value(&format!("SELECT (EXISTS (SELECT FROM {target}))::text"))
 }

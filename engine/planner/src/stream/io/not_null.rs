@@ -13,6 +13,11 @@ pub(crate) fn guard(expr: Expr, column: &str) -> Expr {
     ScalarUDF::from(NotNull { column: column.to_owned(), signature: Signature::any(1, Volatility::Immutable) }).call(vec![expr])
 }
 
+/// Whether `function` is that of [`guard`].
+pub(crate) fn is_guard(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<NotNull>().is_some()
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct NotNull {
     column: String,

@@ -91,7 +91,13 @@ impl SinkRun {
         if self.unchecked_since()?.is_some() {
             self.probe()?;
         }
-        self.sink.planned().begin(&self.run)
+
+        // A first start stops instead, so that the user sees what is wrong.
+        self.sink.planned().begin(&self.run).inspect_err(|error| {
+            if self.checkpoints.version > 0 && matches!(error.code, Code::TableMismatch | Code::UnsupportedSchema) {
+                self.run.refuse_table(&error.message);
+            }
+        })
     }
 
     fn begin_checkpoints(&self) -> Result<bool> {
