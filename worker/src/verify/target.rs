@@ -64,6 +64,10 @@ impl<'t> Target<'t> {
             let exact = stored.iter().find_map(|stored| stored.field_with_name(field.name()).ok());
             let mut all = stored.iter().flat_map(|stored| stored.fields().iter().map(AsRef::as_ref));
             let own = exact.or_else(|| all.find(|stored: &&Field| stored.name().eq_ignore_ascii_case(field.name())));
+
+            // The source's own type stores each value as it was printed.
+            let kept_type = declared.options.copy().and_then(|copy| copy.column_types.get(field.name()));
+            let own = own.filter(|own| !own.data_type().is_string() || kept_type.is_none_or(|kind| kind != "numeric"));
             match Column::new(at, field, own, table.store) {
                 Some(column) => columns.push(column),
                 None => left_out.push(field.name().clone()),

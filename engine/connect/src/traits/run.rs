@@ -211,6 +211,14 @@ impl JobRun {
         }
     }
 
+    /// Like [`Self::refuse_table`], for the table's columns. A first start stops instead, so that the user sees what is wrong.
+    #[doc(hidden)]
+    pub fn refuse_columns(&self, reason: &str) {
+        if self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0) {
+            self.refuse_table(reason);
+        }
+    }
+
     /// The position of a sink table among those with the same target, and their number.
     #[must_use]
     pub fn rank_at_target(&self, table: &str) -> (usize, usize) {

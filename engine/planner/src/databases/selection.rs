@@ -149,7 +149,7 @@ impl DatabaseCopy {
         } else if BTreeSet::from_iter(columns.iter().map(|column| column.to_lowercase())).len() < columns.len() {
             Some("the names of two columns differ only in letter case")
         } else if !self.accepts_name(&name_in_target(table)) || !columns.iter().all(|column| self.accepts_name(column)) {
-            Some("its name or that of a column is too long for the target")
+            Some("its name or that of a column is too long for the target, or has a character that it refuses")
         } else {
             // The names of a plan's nodes end in '#' and a number.
             table.full_name().contains('#').then_some("its name has a '#'")

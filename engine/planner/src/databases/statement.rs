@@ -31,6 +31,7 @@ const TABLE_PATH: &str = "table-path";
 const CHANGELOG_MODE: &str = "changelog-mode";
 const POSTGRES_NAME_BYTES_MAX: usize = 63;
 const MYSQL_NAME_LETTERS_MAX: usize = 64;
+const MYSQL_NAME_LETTER_BYTES_MAX: usize = 3;
 /// The options that name one table.
 const OF_TABLE: [&str; 4] = ["connector", "table-name", "database-name", "catalog-table"];
 
@@ -220,7 +221,11 @@ impl DatabaseCopy {
     pub(super) fn accepts_name(&self, name: &str) -> bool {
         let fits = match self.kind {
             TargetKind::Postgres => name.len() <= POSTGRES_NAME_BYTES_MAX,
-            TargetKind::Mysql => name.chars().count() <= MYSQL_NAME_LETTERS_MAX,
+            TargetKind::Mysql => {
+                name.chars().count() <= MYSQL_NAME_LETTERS_MAX
+                    && name.chars().all(|letter| letter.len_utf8() <= MYSQL_NAME_LETTER_BYTES_MAX)
+                    && !name.ends_with(' ')
+            }
             TargetKind::Iceberg | TargetKind::Delta => true,
         };
         fits || !self.defines_tables()

@@ -330,6 +330,25 @@ fn a_table_that_its_target_refuses_is_paused_alone() {
 }
 
 #[test]
+fn a_view_that_blocks_a_wider_type_pauses_only_its_table() {
+    let server = Server::postgres();
+    let site = Site::new();
+    server.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 1); CREATE TABLE u (id INT PRIMARY KEY)");
+    write_job(&site, &(server.catalog("db") + &server.copy("x", "db.copy", "ALL TABLES")));
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["1"], || in_database(&server, "t", "v"));
+    server.sql_in("copy", "CREATE VIEW report AS SELECT v FROM t");
+    server.sql("ALTER TABLE t ALTER v TYPE bigint; UPDATE t SET v = 5000000000; INSERT INTO u VALUES (7)");
+    await_rows(&mut job, &["7"], || in_database(&server, "u", "id"));
+    until("the pause", || holds(job.notes().contains("`x.shop.t` is paused: it was refused by its target"), job.notes()));
+
+    server.sql_in("copy", "DROP VIEW report");
+    site.start("resync state t").succeeds();
+    await_rows(&mut job, &["5000000000"], || in_database(&server, "t", "v"));
+}
+
+#[test]
 fn a_column_gets_any_type_with_its_new_rows() {
     let Some(source) = Server::mysql() else { return };
     let target = Server::postgres();

@@ -123,3 +123,12 @@ fn a_table_without_a_key_must_have_each_row_equally_often() {
         assert_eq!(differences(&site), ["6 1 2 0"]);
     }
 }
+
+#[test]
+fn numbers_that_a_copy_keeps_as_numeric_are_compared() {
+    let server = Server::postgres();
+    server.sql("CREATE TABLE t (id numeric PRIMARY KEY, n numeric); INSERT INTO t VALUES (1.50, 1), (2, 2.000)");
+    let site = copy(&server, &server);
+    server.sql_in("copy", "UPDATE t SET n = 999 WHERE id = 2");
+    assert_eq!(differences(&site), ["2 0 0 1"]);
+}

@@ -56,7 +56,7 @@ pub fn prepare(connection: &mut Connection, settings: &Settings, run: &JobRun) -
     }
 
     let statement = definition(settings)?;
-    connection.execute(&statement).map_err(|fault| explained(fault, settings, &statement))?;
+    connection.execute(&statement).map_err(|fault| explained(fault, settings, run, &statement))?;
     Ok(false)
 }
 
@@ -222,7 +222,7 @@ fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> 
             let hint = "drop or rename that table, and start the job again; it then copies all rows";
             Diagnostic::new(Code::TableMismatch, message).hint(hint).into()
         }
-        other => explained(other, settings, &statement),
+        other => explained(other, settings, run, &statement),
     })
 }
 
@@ -252,10 +252,11 @@ fn attributes(connection: &mut Connection, table: &TableName, column: &Column) -
     Ok(rest.trim_end_matches(',').to_owned())
 }
 
-fn explained(fault: Fault, settings: &Settings, statement: &str) -> Fault {
+fn explained(fault: Fault, settings: &Settings, run: &JobRun, statement: &str) -> Fault {
     match fault {
         Fault::Denied(_) | Fault::Refused(_) => {
             let error = fault.diagnose_sink(&settings.address.server);
+            run.refuse_columns(&error.message);
             error.hint(format!("remove the cause, or have an administrator run {statement}")).into()
         }
         other => other,

@@ -92,6 +92,7 @@ mod tests {
             ("ADD a ENUM('x') DEFAULT 'X', ADD b CHAR(2) DEFAULT 'a ', ADD c CHAR(2) DEFAULT 'a' 'b', ADD d DATE NOT NULL", ""),
             ("ADD a INT DEFAULT -0, ADD b INT DEFAULT 1e3, ADD c CHAR(4) DEFAULT 'café', ADD d INT NOT NULL AUTO_INCREMENT", ""),
             (r"ADD a CHAR(2) DEFAULT '\n'", ""),
+            ("ADD a INT DEFAULT 1 DEFAULT 2, ADD b INT NOT NULL NULL, ADD c INT CHECK (c IS NOT NULL OR TRUE)", ""),
             ("ADD a INT, ALTER a SET DEFAULT 5", ""),
             ("ADD CONSTRAINT a FOREIGN KEY (id) REFERENCES u (id)", ""),
         ] {

@@ -16,7 +16,10 @@ pub enum Initial {
 /// For a column with this type and these attributes.
 pub fn initial_value(definition: &[Token]) -> Initial {
     let has = |keywords| definition.iter().any(|token| token.is(keywords));
-    if has("as|auto_increment|serial|key") {
+    // Of two attributes the last one counts, and a condition has the same words.
+    let count = |keyword| definition.iter().filter(|token| token.is(keyword)).count();
+    let is_ambiguous = count("default") > 1 || has("not") && (count("null") != 1 || count("not") > 1 || has("check"));
+    if has("as|auto_increment|serial|key") || is_ambiguous {
         return Initial::Unknown;
     }
 
@@ -24,7 +27,8 @@ pub fn initial_value(definition: &[Token]) -> Initial {
     let given = definition.split(|token| token.is("default")).nth(1);
     let given = given.filter(|tokens| !tokens.first().is_some_and(|first| first.is("null")));
     // A session may make a TIMESTAMP NOT NULL by default.
-    let is_required = has("not") || kind.name == "timestamp" && !has("null");
+    let is_required =
+        definition.windows(2).any(|pair| pair[0].is("not") && pair[1].is("null")) || kind.name == "timestamp" && !has("null");
 
     let value = match (given, kind.family()) {
         (None, _) if !is_required => return Initial::Null,

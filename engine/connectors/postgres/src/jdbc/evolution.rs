@@ -61,7 +61,7 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
 
     // Of two workers that create it at once, one would fail.
     let created = connection.execute(&format!("SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); {create}"));
-    created.map_err(|fault| explained(fault, settings, &create))?;
+    created.map_err(|fault| explained(fault, settings, run, &create))?;
     full_name(connection, table)
 }
 
@@ -181,7 +181,7 @@ pub fn alter(connection: &mut Connection, settings: &Settings, run: &JobRun, tab
             }
             other => {
                 settings.waiting.set(None);
-                return other.map_err(|fault| explained(fault, settings, &statement));
+                return other.map_err(|fault| explained(fault, settings, run, &statement));
             }
         }
 
@@ -199,10 +199,11 @@ pub fn alter(connection: &mut Connection, settings: &Settings, run: &JobRun, tab
     }
 }
 
-fn explained(fault: Fault, settings: &Settings, statement: &str) -> Fault {
+fn explained(fault: Fault, settings: &Settings, run: &JobRun, statement: &str) -> Fault {
     if !matches!(fault, Fault::Refused { .. }) {
         return fault;
     }
     let error = fault.diagnose(&settings.server, Code::SinkUnavailable);
+    run.refuse_columns(&error.message);
     error.hint(format!("remove the cause, or have the owner run {statement}")).into()
 }

@@ -92,10 +92,9 @@ impl SinkRun {
             self.probe()?;
         }
 
-        // A first start stops instead, so that the user sees what is wrong.
         self.sink.planned().begin(&self.run).inspect_err(|error| {
-            if self.checkpoints.version > 0 && matches!(error.code, Code::TableMismatch | Code::UnsupportedSchema) {
-                self.run.refuse_table(&error.message);
+            if matches!(error.code, Code::TableMismatch | Code::UnsupportedSchema) {
+                self.run.refuse_columns(&error.message);
             }
         })
     }
