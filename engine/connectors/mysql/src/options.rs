@@ -43,7 +43,9 @@ pub const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(GTIDS, Text).doc("The transactions that `specific-offset` skips."),
     OptionSpec::new(CHANGELOG, Choice(CHANGELOGS))
         .doc("`upsert` keeps each row as state, and `all` needs none. The default is `all` with a snapshot, otherwise `upsert`."),
-    OptionSpec::new(CHUNK, Integer).default("8096").doc("The most rows of one snapshot query."),
+    OptionSpec::new(CHUNK, Integer)
+        .default("8096")
+        .doc("The most rows of one snapshot query. Unless it is set, a single connection's queries grow to 65536 rows."),
     read_ahead::OPTION,
     OptionSpec::new(INCREMENTAL, Choice(&["true"])).default("true").doc("Snapshots always resume from the last checkpoint."),
     OptionSpec::new(ALLOW_CASCADES, Bool)
@@ -136,6 +138,7 @@ pub struct Settings {
     pub columns: Vec<String>,
     pub start: Start,
     pub chunk_rows: usize,
+    pub has_default_chunks: bool,
     pub connections: Connections,
     pub zone: Option<Tz>,
     pub allows_cascades: bool,
@@ -204,6 +207,7 @@ impl Settings {
             progress: LogProgress::new(LogKind::Mysql, log_position),
             start,
             chunk_rows: options.parsed(CHUNK, "between 1 and 1000000", chunk)?.unwrap_or(8096),
+            has_default_chunks: !options.contains(CHUNK),
             connections: Connections::read(options)?,
             zone: options.parsed(ZONE, "a time zone such as Asia/Shanghai or +08:00", |text| text.parse().ok())?,
             allows_cascades: options.bool(ALLOW_CASCADES)?.unwrap_or(false),

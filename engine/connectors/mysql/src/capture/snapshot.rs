@@ -24,6 +24,8 @@ const VIEW_AGE_MIN: Duration = Duration::from_secs(1);
 const SKIPPED_VIEWS_MAX: u32 = 10;
 /// Chunks begin at this size and double, as the rows' size is unknown.
 const FIRST_CHUNK_ROWS: usize = 128;
+/// The server is idle between two chunks, so by default those of a single connection grow up to this.
+const GROWN_CHUNK_ROWS: usize = 1 << 16;
 
 /// The further connections that read large tables.
 struct Helpers {
@@ -73,7 +75,8 @@ fn read_in_view(capture: &mut Capture, connection: &mut Connection, helpers: &mu
         let mut chunks = if capture.tables[at].offset.progress == Progress::NotStarted { 0 } else { LARGE_TABLE_CHUNKS };
         while capture.tables[at].needs_snapshot() && !view.is_over() {
             let table = &mut capture.tables[at];
-            let is_shared = chunks >= LARGE_TABLE_CHUNKS && read_ahead::connections_for(table, capture.cores) > 1;
+            let connections = read_ahead::connections_for(table, capture.cores);
+            let is_shared = chunks >= LARGE_TABLE_CHUNKS && connections > 1;
             if is_shared && helpers.may_open {
                 helpers.are_wanted = true;
                 return view.deliver(capture);
@@ -82,7 +85,7 @@ fn read_in_view(capture: &mut Capture, connection: &mut Connection, helpers: &mu
                 break;
             } else if !table.settings.is_keyless_copy() {
                 let bytes;
-                (rows, bytes) = read_chunk(table, connection, rows, view.bytes_max)?;
+                (rows, bytes) = read_chunk(table, connection, rows.min(chunk_rows_max(table, connections)), view.bytes_max)?;
                 capture.bytes += bytes;
             } else if table.has_recent_rows && table.skipped_views < SKIPPED_VIEWS_MAX {
                 table.skipped_views += 1;
@@ -97,6 +100,11 @@ fn read_in_view(capture: &mut Capture, connection: &mut Connection, helpers: &mu
     }
 
     view.deliver(capture)
+}
+
+fn chunk_rows_max(table: &Table, connections: usize) -> usize {
+    let may_grow = connections == 1 && table.settings.has_default_chunks && !table.description.order.needs_sort;
+    if may_grow { GROWN_CHUNK_ROWS } else { table.settings.chunk_rows }
 }
 
 /// Reads a whole table in one query, as nothing tells where a chunk would end.
@@ -159,7 +167,6 @@ fn open_view(
 
 /// Returns the number of rows for the next chunk, and the size of this one.
 fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, bytes_max: usize) -> Attempt<(usize, usize)> {
-    let rows_max = rows_max.min(table.settings.chunk_rows);
     let last = if let Progress::Through(key) = &table.offset.progress { Some(key) } else { None };
     let order = &table.description.order;
     let cells = table.description.cells();

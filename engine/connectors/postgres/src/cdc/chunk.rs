@@ -32,6 +32,7 @@ pub struct ChunkReader {
     pub settings: Arc<Settings>,
     /// A part ends at this many bytes of input.
     pub part_bytes_max: usize,
+    pub chunk_rows: u64,
     columns: String,
     key: String,
     /// The cells that are also the key, which the server then needn't print twice.
@@ -51,7 +52,7 @@ impl ChunkReader {
         let find = |name: &str| table.columns.get(settings.declared.iter().position(|declared| declared == name)?);
         let selected = settings.selected_keys.as_ref().and_then(|keys| selection::condition(keys, find));
         let key = list(table.key.iter().map(column));
-        Self { columns: list(columns), key, repeated, selected, table, settings, part_bytes_max }
+        Self { columns: list(columns), key, repeated, selected, table, chunk_rows: settings.chunk_rows, settings, part_bytes_max }
     }
 
     /// Reads the chunk after a key. A table without a key is one chunk.
@@ -63,7 +64,7 @@ impl ChunkReader {
         mut emit: impl FnMut(Part) -> PgResult<()>,
     ) -> PgResult<()> {
         let Self { table, settings, columns, .. } = self;
-        let chunk_rows = if table.key.is_empty() { u64::MAX } else { settings.chunk_rows };
+        let chunk_rows = if table.key.is_empty() { u64::MAX } else { self.chunk_rows };
         let chunk = if table.key.is_empty() { String::new() } else { format!("{} LIMIT {chunk_rows}", self.in_order(after)) };
         connection.send_query(&format!("SELECT {columns} FROM {} t {chunk}", table.alone()))?;
 
@@ -94,8 +95,8 @@ impl ChunkReader {
 
     /// The key at which [`Self::read`] would end; `None` if the chunk is the table's last.
     pub fn end(&self, connection: &mut Connection, after: Option<&Key>) -> PgResult<Option<Key>> {
-        let Self { table, settings, key, .. } = self;
-        let skipped = settings.chunk_rows - 1;
+        let Self { table, key, .. } = self;
+        let skipped = self.chunk_rows - 1;
         connection.send_query(&format!(
             "SELECT {key} FROM {} t {} OFFSET {skipped} LIMIT 1",
             table.alone(),

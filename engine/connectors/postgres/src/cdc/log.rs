@@ -144,9 +144,9 @@ impl Log {
         })
     }
 
-    pub fn take(&mut self, message: Message<'_>) -> PgResult<()> {
+    pub fn take(&mut self, message: &Message<'_>) -> PgResult<()> {
         let at = &mut self.offset.log;
-        match message {
+        match *message {
             // Also moves the slot past the changes of other tables and databases.
             Message::KeepAlive { lsn, .. } if self.open.is_none() && at.begun.is_none() => {
                 self.replay.pass(lsn)?;
@@ -169,7 +169,7 @@ impl Log {
                     at.last_commit = Some((transaction.commit_lsn, Some(transaction.committed_us)));
                 }
             }
-            Message::Relation { table, columns, identity } => {
+            Message::Relation { table, ref columns, ref identity } => {
                 self.check_baseline(table)?;
                 let needs_old_rows = |root: &u32| {
                     self.offset.tables.iter().any(|of| of.oid == *root && self.feed.members[of.member].upsert_key.is_none())
@@ -178,7 +178,7 @@ impl Log {
                 let root = self.described.take();
                 if let Some(root) = root.filter(needs_old_rows) {
                     self.sparse.remove(&(root, table));
-                    if let Some(identity) = &identity {
+                    if let Some(identity) = identity {
                         tracing::warn!(
                             oid = table,
                             "a partition lacks REPLICA IDENTITY FULL; its first update or delete will stop the job"
@@ -191,9 +191,9 @@ impl Log {
                 for used in roots.filter_map(|root| root.used_partitions.as_mut()) {
                     self.has_new_tables |= used.insert(table);
                 }
-                self.describe(table, &columns, &identity.unwrap_or_default())?;
+                self.describe(table, columns, identity.as_deref().unwrap_or_default())?;
             }
-            Message::Truncate(oids) => {
+            Message::Truncate(ref oids) => {
                 let Transaction { xid, commit_lsn, .. } = self.open.ok_or_else(Fault::protocol)?.0;
                 if commit_lsn < at.lsn {
                     return Ok(());
@@ -204,7 +204,7 @@ impl Log {
                     return Err(changed(table, "was truncated, and the log does not list the removed rows"));
                 }
             }
-            Message::Change(change) => self.change(&change)?,
+            Message::Change(ref change) => self.change(change)?,
         }
 
         Ok(())

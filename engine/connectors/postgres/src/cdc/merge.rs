@@ -142,13 +142,13 @@ impl Order {
         self.open.or_else(earliest).unwrap_or(0)
     }
 
-    /// Notes a slot's message; returns it unless it must wait for [`Self::begin`].
-    fn note<'a>(&mut self, slot: usize, message: Message<'a>) -> Option<Message<'a>> {
+    /// Notes a slot's message; returns `false` if it must wait for [`Self::begin`].
+    fn note(&mut self, slot: usize, message: &Message<'_>) -> bool {
         let head = &mut self.heads[slot];
-        match message {
+        match *message {
             Message::Begin(transaction) => {
                 *head = (head.0.max(transaction.commit_lsn), Some(transaction));
-                return None;
+                return false;
             }
             Message::KeepAlive { lsn, .. } => head.0 = head.0.max(lsn),
             Message::Commit { end_lsn } => {
@@ -158,7 +158,7 @@ impl Order {
             _ => {}
         }
 
-        Some(message)
+        true
     }
 
     /// The waiting transaction of the slot whose turn it is.
@@ -191,11 +191,11 @@ pub struct Merge {
 
 impl Merge {
     /// Reads at most one message; returns its size. `take` gets it with its slot's index, and returns the slot's offset after it.
-    pub fn poll(&mut self, take: impl FnOnce(usize, Message<'_>) -> PgResult<u64>) -> PgResult<Option<usize>> {
+    pub fn poll(&mut self, take: impl FnOnce(usize, &Message<'_>) -> PgResult<u64>) -> PgResult<Option<usize>> {
         let slot = self.order.turn();
         let stream = &mut self.streams[slot];
         if let Some(transaction) = self.order.begin(slot) {
-            return take(slot, Message::Begin(transaction)).map(|_| Some(0));
+            return take(slot, &Message::Begin(transaction)).map(|_| Some(0));
         }
 
         match stream.poll()? {
@@ -210,9 +210,14 @@ impl Merge {
 
         let body = stream.message();
         let bytes = body.0.len();
-        let message = Message::read(body)?;
-        let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
-        let received = self.order.note(slot, message).map(|message| take(slot, message)).transpose()?;
+        let (is_asked, received) = match Message::read(body) {
+            // It is large, so it stays where it was read.
+            Ok(ref message) => {
+                let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
+                (is_asked, self.order.note(slot, message).then(|| take(slot, message)).transpose()?)
+            }
+            Err(fault) => return Err(fault),
+        };
         stream.received = received.unwrap_or(stream.received);
 
         if is_asked {
@@ -239,7 +244,7 @@ mod tests {
     /// Passes a message to the slot whose turn it is; returns that slot.
     fn send(order: &mut Order, message: Message<'_>) -> usize {
         let slot = order.turn();
-        order.note(slot, message);
+        order.note(slot, &message);
         slot
     }
 

@@ -62,7 +62,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(IGNORE_REWRITTEN, Bool).default("false")
         .doc("Continue without checking the rows when `ALTER TABLE` rewrites a column. Values that a `USING` clause changed stay wrong."),
     OptionSpec::new("scan.incremental.snapshot.enabled", Choice(&["true"])).default("true").doc("Snapshots always resume from the last checkpoint."),
-    OptionSpec::new(CHUNK, Integer).default("8096").doc("Rows per snapshot query."),
+    OptionSpec::new(CHUNK, Integer).default("8096").doc("Rows per snapshot query. Unless it is set, a single connection's quick queries grow."),
     read_ahead::OPTION,
     OptionSpec::new("decoding.plugin.name", Choice(&["pgoutput"])).default("pgoutput").doc("The logical decoding plugin."),
     OptionSpec::new("connect.timeout", OptionType::Duration).default("30 s").doc("Timeout for connecting and logging in."),
@@ -184,6 +184,7 @@ pub struct Settings {
     pub is_aligned: bool,
     pub start: Start,
     pub chunk_rows: u64,
+    pub has_default_chunks: bool,
     pub connections: Connections,
     pub heartbeat: Duration,
     /// The delivered columns.
@@ -300,6 +301,7 @@ impl Settings {
             chunk_rows: options
                 .parsed(CHUNK, "1 or more", |text| text.parse::<u32>().ok().filter(|rows| *rows > 0))?
                 .map_or(8096, u64::from),
+            has_default_chunks: !options.contains(CHUNK),
             connections: Connections::read(options)?,
             heartbeat: heartbeat.unwrap_or(Duration::from_secs(10)),
             schema: table.schema.clone(),

@@ -18,6 +18,8 @@ use crate::fault::PgResult;
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
 /// A copy reads for this long, and then follows the log, so that its other tables and its slot move on.
 const SLICE_TIME: Duration = Duration::from_secs(2);
+/// The server is idle between two chunks. So a single connection's chunks double while they take less than this.
+const QUICK_CHUNK_TIME: Duration = Duration::from_millis(50);
 /// A delivery wakes the reader of each source, so with many sources it has several batches.
 const READERS_PER_BATCH: usize = 8;
 
@@ -138,7 +140,12 @@ impl<'a> Range<'a> {
                 }
             }
 
+            let began = Instant::now();
             reader.read(connection, &mut batch, after.as_ref(), |part| self.take(part))?;
+            if connections == 1 && reader.settings.has_default_chunks && began.elapsed() < QUICK_CHUNK_TIME {
+                reader.chunk_rows *= 2;
+            }
+
             chunks += 1;
             if !self.offset.tables[self.table].is_unread() || end.is_some_and(|end| Instant::now() >= end) {
                 return Ok(());
