@@ -210,8 +210,8 @@ impl Merge {
 
         let body = stream.message();
         let bytes = body.0.len();
+        #[expect(clippy::question_mark, reason = "it would copy the message, which is large")]
         let (is_asked, received) = match Message::read(body) {
-            // It is large, so it stays where it was read.
             Ok(ref message) => {
                 let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
                 (is_asked, self.order.note(slot, message).then(|| take(slot, message)).transpose()?)

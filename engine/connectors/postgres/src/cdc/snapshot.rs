@@ -17,7 +17,7 @@ use crate::fault::PgResult;
 /// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
 /// A copy reads for this long, and then follows the log, so that its other tables and its slot move on.
-const SLICE_TIME: Duration = Duration::from_secs(2);
+const SLICE_TIME: Duration = Duration::from_secs(1);
 /// The server is idle between two chunks. So a single connection's chunks double while they take less than this.
 const QUICK_CHUNK_TIME: Duration = Duration::from_millis(50);
 /// A delivery wakes the reader of each source, so with many sources it has several batches.
