@@ -1,6 +1,7 @@
 //! Reads the chunks of a large table over several connections. Their rows are taken in order, so a position is still one key.
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::sync::mpsc::sync_channel;
 
 use super::Cancelled;
@@ -38,6 +39,22 @@ impl Connections {
     pub fn count(self, cores: usize) -> usize {
         self.0.unwrap_or(cores.clamp(1, DEFAULT_CONNECTIONS_MAX))
     }
+}
+
+/// Opens up to `count` further connections, as the server may allow fewer. None unless there are two, as one would gain nothing.
+pub fn open_several<C, F: Debug>(count: usize, mut open_one: impl FnMut() -> Result<C, F>) -> Vec<C> {
+    let mut connections = Vec::new();
+    while connections.len() < count {
+        match open_one() {
+            Ok(connection) => connections.push(connection),
+            Err(cause) => {
+                tracing::debug!(?cause, "could open only {} of {count} further connections for a load", connections.len());
+                break;
+            }
+        }
+    }
+
+    if connections.len() > 1 { connections } else { Vec::new() }
 }
 
 /// Hands on a part of a chunk. It blocks while earlier chunks are taken.

@@ -3,6 +3,8 @@
 use arrow::datatypes::{DataType, Field};
 use tiderace_base::types::{TIME_DIGITS_MAX, is_uuid, time_digits};
 
+use ColumnType::{AnyNumber, Array, Boolean, Bytes, Date, Decimal, Double, Float, Integer, Other, Text, Time, Timestamp, Uuid};
+
 /// The most digits of a declared DECIMAL.
 const DECLARED_DIGITS_MAX: i32 = 38;
 /// The most digits of MySQL's DECIMAL, and of those after its point.
@@ -15,7 +17,6 @@ pub const POSTGRES_KEPT_TYPES: [&str; 3] = ["numeric", "uuid", "jsonb"];
 
 /// The kind of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Database {
     Postgres,
     Mysql,
@@ -23,7 +24,6 @@ pub enum Database {
 
 /// The type of a target's column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum ColumnType {
     Boolean,
     /// With the digits of its greatest value.
@@ -46,8 +46,6 @@ pub enum ColumnType {
     /// Such as JSON or an enum, which a job knows as STRING.
     Other,
 }
-
-use ColumnType::{AnyNumber, Array, Boolean, Bytes, Date, Decimal, Double, Float, Integer, Other, Text, Time, Timestamp, Uuid};
 
 impl Database {
     /// The type that a new column gets.

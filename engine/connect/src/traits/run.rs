@@ -275,8 +275,8 @@ impl JobRun {
     pub fn note_filled_target(&self, sink: &str, target: &str) {
         tracing::warn!(
             sink,
-            hint =
-                "if they are from an earlier copy of the same database table, start the job with --set resync=1 to replace them",
+            hint = "if they are from an earlier copy of the same database table, and nothing else writes to the job's targets, \
+                    start it with --set resync=1 to replace them",
             "{target} already has rows; keys that this job does not write stay in it"
         );
         if self.has_updates {

@@ -19,7 +19,7 @@ pub(crate) struct Consequences {
     pub first_loads: Vec<String>,
     /// The sinks that have lost their source.
     pub ended: BTreeSet<String>,
-    /// Those of them that hold part of a load.
+    /// The sinks whose unpublished output is part of a load that will not end, or is refused by the target.
     pub discarded: Vec<String>,
     /// The user's requests for tables that stay paused. They would empty a target that has no source.
     pub void_requests: Vec<ResyncRequest>,
@@ -224,7 +224,7 @@ impl DatabaseCopy {
             inherit(old, new, is_loaded_anew, findings);
         }
 
-        // The request itself is void if it also names a paused table.
+        // A request that also names a paused table is ignored, so each other table needs one of its own.
         out.resync.extend((findings.is_requested && !matches!(step, Step::Pause(..))).then(|| source.clone()));
 
         match step {
@@ -274,7 +274,8 @@ impl DatabaseCopy {
             new.cleared = old.cleared.iter().chain(&old.columns).filter(is_dropped).cloned().collect();
         }
 
-        // The log has no rows for a new column's default. Another order may mean that columns have swapped their names.
+        // The log has no rows for a new column's default, so the target must supply it.
+        // Another order may mean that columns have swapped their names.
         let has_new_columns = new.columns_ever != old.columns_ever || !is_part_of(&new.columns, &old.columns);
         let takes_default =
             |(name, kind): &(String, String)| defaults.get(name).is_none_or(|value| self.accepts_default(kind, value));

@@ -78,7 +78,9 @@ impl DatabaseCopy {
             let excluded =
                 self.exclusions.remove_columns(&mut table, old.map(CopiedTable::known_columns).as_ref().unwrap_or(&of_missing));
             matched.extend(excluded.values().cloned());
-            all_columns.retain(|_| !excluded.is_empty());
+            if excluded.is_empty() {
+                all_columns.clear();
+            }
 
             let is_begun = old.is_some() && !now.tables.contains_key(&name) && !obstacles.contains_key(&name);
             let mut is_taken =

@@ -15,7 +15,7 @@ pub struct Migration {
     pub backfills: Vec<Backfill>,
     /// The sink tables that get all their rows again, and whose next commit deletes all others.
     pub replaced: Vec<String>,
-    /// The sink tables whose unpublished output is dropped, as it is part of a load that will not end.
+    /// The sink tables whose unpublished output is dropped, as it is part of a load that will not end, or the target refuses it.
     #[doc(hidden)]
     pub discarded: Vec<String>,
     /// The stored job's plan. Needed whenever state is rewritten.

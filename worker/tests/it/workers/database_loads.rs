@@ -2,6 +2,7 @@
 
 use super::database_tables::{TO_LAKE, await_rows, in_database, start, write_job};
 use super::databases::{Server, in_lake};
+use crate::commands::{assert_refused, command};
 use crate::savepoints::Site;
 
 /// Declares the table `t` of `shop`, which has only the integers `id` and `v`.
@@ -44,6 +45,9 @@ fn a_large_table_is_read_over_several_connections() {
                  UPDATE t SET id = id + {round}00000 WHERE id % 1013 = {round} AND id < 70000"
             ));
         };
+
+        write_job(&site, &(captured(&source, ", 'scan.snapshot.connections' = '17'") + "SELECT * FROM t;"));
+        assert_refused(&command(&site, &["check", "job.sql"]), "between 1 and 16");
 
         // Chunks of one row stand in for a huge table.
         write(1);

@@ -330,6 +330,29 @@ fn a_table_that_its_target_refuses_is_paused_alone() {
 }
 
 #[test]
+fn a_request_for_a_table_that_stays_paused_does_not_empty_its_target() {
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 1); CREATE TABLE u (id INT PRIMARY KEY)");
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+    let rows = |table: &str| in_lake(&site, &format!("ice/copy/{table}"), "id");
+
+    let mut job = start(&site);
+    await_rows(&mut job, &["1"], || rows("t"));
+    source.sql(r#"ALTER TABLE t ADD "V" INT; INSERT INTO u VALUES (1)"#);
+    until("the pause", || holds(job.notes().contains("`x.shop.t` is paused"), job.notes()));
+    await_rows(&mut job, &["1"], || rows("u"));
+    job.stop();
+
+    site.start("resync state t u").succeeds();
+    source.sql("INSERT INTO u VALUES (2)");
+    let mut job = start(&site);
+    await_rows(&mut job, &["1", "2"], || rows("u"));
+    job.stop();
+    assert_eq!(rows("t"), ["1"]);
+}
+
+#[test]
 fn a_view_that_blocks_a_wider_type_pauses_only_its_table() {
     let server = Server::postgres();
     let site = Site::new();
@@ -509,4 +532,22 @@ fn check_names_all_tables_that_cannot_be_copied() {
     assert!(accepted.exit == 0 && accepted.notes.contains("2 sources, 2 sinks"), "{}", accepted.notes);
     assert_eq!(source.sql("SELECT (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_replication_slots)"), ["0"]);
     assert!(!site.path("ice").exists());
+}
+
+#[test]
+fn check_names_the_tables_that_mysql_cannot_create() {
+    let Some(target) = Server::mysql() else { return };
+    let source = Server::postgres();
+    let site = Site::new();
+    source.sql(
+        r#"CREATE TABLE blank (id INT PRIMARY KEY, "v " INT); CREATE TABLE emoji (id INT PRIMARY KEY, U&"\+01F30A" INT);
+           CREATE TABLE inexact (id float8 PRIMARY KEY); CREATE TABLE accented (id INT PRIMARY KEY, "é v" float8)"#,
+    );
+    write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+
+    let refused = command(&site, &["check", "job.sql", "--connect"]);
+    for reason in ["`blank`: its name or", "`emoji`: its name or", "`inexact`: its primary key has a floating-point column"] {
+        assert_refused(&refused, reason);
+    }
+    assert!(!refused.notes.contains("accented"), "{}", refused.notes);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tiderace_connect::connect::SourceBatch;
 use tiderace_connect::connect::copy::ReplacedCount;
-use tiderace_connect::connection::read_ahead::{Emit, Load, PART_BYTES_MAX, read_in_order};
+use tiderace_connect::connection::read_ahead::{Emit, Load, PART_BYTES_MAX, open_several, read_in_order};
 
 use super::view::{UNLOCK, View};
 use super::{Capture, Table};
@@ -25,18 +25,16 @@ pub fn connections_for(table: &Table, cores: usize) -> usize {
     if can_share && !table.description.order.needs_sort { table.settings.connections.count(cores) } else { 1 }
 }
 
-/// Opens as many connections as a table may use, and as the server allows. None unless there are two.
+/// Opens as many connections as a table may use.
 pub fn open(capture: &mut Capture, variables: &Variables) -> Vec<Connection> {
     let unread = capture.tables.iter().filter(|table| table.needs_snapshot());
     let count = unread.map(|table| connections_for(table, capture.cores)).max().unwrap_or(0);
 
     // One may queue behind DDL that waits for another, which waits for its turn. The server can't see that deadlock.
-    let mut open_one = || {
+    open_several(count, || {
         let mut connection = capture.connect_again(variables)?;
         connection.execute("SET lock_wait_timeout = 1").map(|()| connection)
-    };
-    let helpers = Vec::from_iter((0..count).map_while(|_| open_one().ok()));
-    if helpers.len() > 1 { helpers } else { Vec::new() }
+    })
 }
 
 /// Reads table `at` until it or the view ends. `own` finds where each chunk ends.

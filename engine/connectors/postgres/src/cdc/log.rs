@@ -303,7 +303,7 @@ impl Log {
         }
 
         // Adds a tuple's cells to `row`, and returns those that are unknown.
-        let select = |tuple: &Option<Tuple<'a>>, row: &mut Row<'a>| -> PgResult<SmallVec<usize, 4>> {
+        let select = |tuple: &Option<Tuple<'a>>, row: &mut SmallVec<_, _>| -> PgResult<SmallVec<usize, 4>> {
             let mut unknown = SmallVec::new();
             let Some(tuple) = tuple.as_deref() else { return Ok(unknown) };
 
@@ -321,12 +321,18 @@ impl Log {
             Ok(unknown)
         };
 
-        let defaults = rewrite::absent_values(settings, table, indexes);
+        // A change from before a column was added borrows its default from here.
+        let with_defaults = (settings.copied.is_some() && indexes.contains(&ABSENT)).then(|| Arc::clone(settings));
         let mut old = Row::new();
         let mut new = Row::new();
         let key = settings.read.len();
         let unknown = select(&change.old, &mut old)?;
         let unchanged = select(&change.new, &mut new)?;
+        if let Some(settings) = &with_defaults {
+            rewrite::fill_absent(&mut old, settings, table, indexes);
+            rewrite::fill_absent(&mut new, settings, table, indexes);
+        }
+
         let retracts = change.old.is_some() && !(is_upsert && change.new.is_some() && old[key..] == new[key..]);
 
         let replaces = !is_insert && !retracts;
@@ -349,20 +355,16 @@ impl Log {
         }
 
         if retracts {
-            self.add(
-                Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false },
-                &old,
-                &defaults,
-            )?;
+            self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &old)?;
         }
 
         match fetched {
             Some(fetched) => {
-                let cell = |(at, sent): (usize, &Cell<'a>)| if unchanged.contains(&at) { fetched[at].as_deref() } else { *sent };
-                let row: Row<'_> = new.iter().enumerate().map(cell).collect();
-                self.add(Head { table: index, transaction, weight: 1, unchanged: SmallVec::new(), replaces }, &row, &defaults)
+                let cell = |at: usize| if unchanged.contains(&at) { fetched[at].as_deref() } else { new[at] };
+                let row: Row<'_> = (0..new.len()).map(cell).collect();
+                self.add(Head { table: index, transaction, weight: 1, unchanged: SmallVec::new(), replaces }, &row)
             }
-            None if has_new => self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &new, &defaults),
+            None if has_new => self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &new),
             None => {
                 // The delete of a row that is gone will take away what was never added.
                 self.offset.tables[index].checksum.take_if(|_| change.new.is_some());
@@ -371,16 +373,7 @@ impl Log {
         }
     }
 
-    /// `defaults` are for the cells that the change lacks.
-    fn add(&mut self, head: Head, cells: &[Cell<'_>], defaults: &[(usize, String)]) -> PgResult<()> {
-        if !defaults.is_empty() {
-            let mut row: Row<'_> = cells.iter().copied().collect();
-            for (cell, value) in defaults {
-                row[*cell] = Some(value.as_str());
-            }
-            return self.add(head, &row, &[]);
-        }
-
+    fn add(&mut self, head: Head, cells: &[Cell<'_>]) -> PgResult<()> {
         if self.offset.log.phase == Phase::Log {
             return self.push(&head, cells);
         }

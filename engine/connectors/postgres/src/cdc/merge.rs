@@ -210,14 +210,10 @@ impl Merge {
 
         let body = stream.message();
         let bytes = body.0.len();
-        #[expect(clippy::question_mark, reason = "it would copy the message, which is large")]
-        let (is_asked, received) = match Message::read(body) {
-            Ok(ref message) => {
-                let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
-                (is_asked, self.order.note(slot, message).then(|| take(slot, message)).transpose()?)
-            }
-            Err(fault) => return Err(fault),
-        };
+        let message = Message::read(body)?;
+        let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
+        let received = self.order.note(slot, &message).then(|| take(slot, &message)).transpose()?;
+        drop(message);
         stream.received = received.unwrap_or(stream.received);
 
         if is_asked {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tiderace_connect::connection::read_ahead::{Emit, Load, read_in_order};
+use tiderace_connect::connection::read_ahead::{Emit, Load, open_several, read_in_order};
 
 use super::batch::Batch;
 use super::chunk::{ChunkReader, Key, Part};
@@ -12,7 +12,7 @@ use crate::fault::{Fault, PgResult, Stop};
 /// A further connection, and the rows that it has read.
 pub struct Helper(Connection, Batch);
 
-/// Opens up to `count` connections that see what the transaction of `own` sees. None unless there are two.
+/// Opens up to `count` connections that see what the transaction of `own` sees.
 pub fn open(own: &mut Connection, reader: &ChunkReader, count: usize, stop: &Stop) -> PgResult<Vec<Helper>> {
     let export = "SELECT pg_export_snapshot(), current_setting('idle_in_transaction_session_timeout')";
     let [snapshot, timeout] = own.rows(export)?.pop().ok_or_else(Fault::protocol)?;
@@ -32,9 +32,7 @@ pub fn open(own: &mut Connection, reader: &ChunkReader, count: usize, stop: &Sto
         PgResult::Ok(Helper(connection, Batch::new(&reader.settings)?))
     };
 
-    // The server may allow no more.
-    let helpers = Vec::from_iter((0..count).map_while(|_| open_one().ok()));
-    Ok(if helpers.len() > 1 { helpers } else { Vec::new() })
+    Ok(open_several(count, open_one))
 }
 
 /// Reads the chunks `after` a key, but begins none after `end`. `own` finds where each begins.

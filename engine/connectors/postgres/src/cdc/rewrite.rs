@@ -16,6 +16,7 @@ use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
 use crate::catalog::{Attribute, NUMERIC, attributes};
 use crate::connection::Connection;
 use crate::fault::PgResult;
+use crate::message::Cell;
 
 /// How many rows of a rewritten table are searched for one that is older than the rewrite.
 const SAMPLE_ROWS: usize = 10_000;
@@ -123,12 +124,14 @@ pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i3
     Ok(found)
 }
 
-/// The [`ABSENT`] cells that are not NULL, with their values. `indexes` is from [`find_cells`].
-pub fn absent_values(settings: &Settings, table: &Table, indexes: &[usize]) -> Vec<(usize, String)> {
-    let defaults = settings.copied.as_ref().map(|copied| &copied.options.defaults);
-    let Some(defaults) = defaults.filter(|defaults| !defaults.is_empty()) else { return Vec::new() };
-    let absent = settings.cells(table).enumerate().filter(|(cell, _)| indexes[*cell] == ABSENT);
-    absent.filter_map(|(cell, column)| Some((cell, defaults.get(&column.name)?.clone()))).collect()
+/// Gives a row's [`ABSENT`] cells their columns' defaults. `indexes` is from [`find_cells`].
+pub fn fill_absent<'a>(row: &mut [Cell<'a>], settings: &'a Settings, table: &Table, indexes: &[usize]) {
+    let Some(copied) = &settings.copied else { return };
+    for ((cell, column), at) in row.iter_mut().zip(settings.cells(table)).zip(indexes) {
+        if *at == ABSENT {
+            *cell = copied.options.defaults.get(&column.name).map(String::as_str);
+        }
+    }
 }
 
 fn find_rewritten(

@@ -48,6 +48,9 @@ fn has_unread_deletes(connection: &mut Connection, settings: &Settings, tables: 
     );
 
     let mut has_deletes = false;
-    refusal(connection, |connection| connection.value(&query).map(|found| has_deletes = found))?;
+    if let Some(cause) = refusal(connection, |connection| connection.value(&query).map(|found| has_deletes = found))? {
+        tracing::warn!(slot = settings.slot, cause, "cannot search the slot for deletes; the targets may keep deleted rows");
+    }
+
     Ok(has_deletes)
 }
