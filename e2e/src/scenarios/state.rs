@@ -125,7 +125,9 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
 
     let restores = async {
         let from = json!({"snapshot": snapshot["metadata"]["name"], "mode": "Fork"});
-        let copy = Job::apply(&ns, &with(counter("copy", ""), "/restoreFrom", from)).await?;
+        // The pod that serves the snapshot must run on its volume's node, which two whole cores may fill.
+        let copy = with(counter("copy", ""), "/resources/cpuRequest", json!("500m"));
+        let copy = Job::apply(&ns, &with(copy, "/restoreFrom", from)).await?;
         settled(&copy, "Savepoint").await?;
         ensure!(counts(&copy).await?.0 > before, "the restored job began to count again");
         anyhow::Ok(())
