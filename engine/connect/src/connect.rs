@@ -48,6 +48,8 @@ pub use crate::traits::composite;
 #[doc(hidden)]
 pub use crate::traits::copy;
 #[doc(hidden)]
+pub use crate::traits::earlier_rows;
+#[doc(hidden)]
 pub use crate::traits::exactly_once;
 #[doc(hidden)]
 pub use crate::traits::gtid;
@@ -57,7 +59,7 @@ pub use crate::traits::history::{WriteHistory, WriteStamp};
 #[doc(hidden)]
 pub use crate::traits::key_selection;
 #[doc(hidden)]
-pub use crate::traits::known_target::{ACCEPT_LOSS, KnownTarget, TargetIdentity};
+pub use crate::traits::known_target::{ACCEPT_LOSS, FILL_AGAIN, KnownTarget, TargetIdentity, is_loss_of_rows};
 #[doc(hidden)]
 pub use crate::traits::log_progress;
 #[doc(hidden)]
@@ -71,6 +73,8 @@ pub use crate::traits::sink::{
     ChangelogMode, Changes, CommitRecovery, DirectWriter, LOCAL_TIME_ZONE, PlannedSink, SinkCapabilities, SinkRef, SinkWriter,
     TwoPhaseCommit,
 };
+#[doc(hidden)]
+pub use crate::traits::source::IdentifiedServer;
 pub use crate::traits::source::{
     AnySource, CheckpointListener, EditContext, EventTime, FUTURE_SPLITS, KnownInput, LinkedSource, LookupSource, NoRows,
     PeerMessages, PlannedSource, Position, Pushdown, ReplicationSlot, Resumable, SourceBatch, SourceCapabilities, SourceEvent,

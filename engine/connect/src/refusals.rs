@@ -167,6 +167,13 @@ impl Refusals {
         }
     }
 
+    /// See [`JobRun::refuse_table`].
+    pub fn refuse_table(&self, words: &str) {
+        if let Some(run) = &*lock(&self.run) {
+            run.refuse_table(words);
+        }
+    }
+
     /// Makes the dead letters of a unit durable. Call it before the unit can count as sent. `unit` must be the same when a commit is
     /// repeated, whose letters then replace these.
     pub fn store(&self, unit: &str, refused: &Refused) -> Result<()> {

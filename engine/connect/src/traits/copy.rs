@@ -7,9 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tiderace_base::error::record::without_values;
 use tiderace_base::sync::lock;
 
-use crate::connect::{Position, TableChange, TableSpec};
+use crate::connect::{Position, Rejected, TableChange, TableSpec};
 
 /// The entry of a source's position that has its [`TableState`].
 const STATE: u64 = 100;
@@ -44,6 +45,18 @@ impl CopyOptions {
     #[must_use]
     pub fn pauses(&self) -> bool {
         self.can_reload && self.follows_changes
+    }
+
+    /// Why the table is paused for a row that its source has rejected; `None` if the row follows `on_error` instead.
+    #[must_use]
+    pub fn pause_for(&self, row: &Rejected) -> Option<String> {
+        let words = without_values(row.code, &row.message);
+        (self.pauses_when_refused() && self.replaced_values.is_some()).then(|| {
+            format!(
+                "table {} has a row that can't be copied: {words}; correct it, or copy that column with 'columns.as-text'",
+                row.origin
+            )
+        })
     }
 
     /// Whether the table is paused if its target refuses it.

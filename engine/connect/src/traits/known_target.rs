@@ -16,6 +16,17 @@ use crate::table_files;
 #[doc(hidden)]
 pub const ACCEPT_LOSS: &str = "sink.accept-loss";
 
+/// Begins the hint of an error about one target that has lost rows.
+#[doc(hidden)]
+pub const FILL_AGAIN: &str = "fill it again with `tiderace resync` or a new checkpoint directory";
+
+/// See [`FILL_AGAIN`].
+#[doc(hidden)]
+#[must_use]
+pub fn is_loss_of_rows(error: &Diagnostic) -> bool {
+    error.hint.as_ref().is_some_and(|hint| hint.starts_with(FILL_AGAIN))
+}
+
 /// What a target's server says of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[doc(hidden)]
@@ -165,10 +176,8 @@ impl KnownTarget {
             tracing::warn!(code = %Code::CommitMismatch, "{message}");
             return Ok(());
         }
-        Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
-            "fill it again with `tiderace resync` or a new checkpoint directory; if it has those rows, or to go on without \
-             them, set '{ACCEPT_LOSS}' = '{id}'"
-        )))
+        let hint = format!("{FILL_AGAIN}; if it has those rows, or to go on without them, set '{ACCEPT_LOSS}' = '{id}'");
+        Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint))
     }
 
     fn record(&self) -> MutexGuard<'_, TargetRecord> {

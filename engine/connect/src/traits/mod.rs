@@ -7,6 +7,8 @@ pub mod composite;
 #[doc(hidden)]
 pub mod copy;
 #[doc(hidden)]
+pub mod earlier_rows;
+#[doc(hidden)]
 pub mod exactly_once;
 #[doc(hidden)]
 pub mod gtid;

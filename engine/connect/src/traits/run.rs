@@ -1,15 +1,14 @@
 //! The run context passed to sources and sinks, and the status that they report.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use tiderace_base::sync::lock;
 use twox_hash::XxHash3_64;
 
+use crate::connect::earlier_rows::EarlierRows;
 use crate::connect::{Position, TableRefusal, WriteHistory};
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 
@@ -67,7 +66,8 @@ pub struct JobRun {
     is_new_target: bool,
     is_resync: bool,
     /// Shared by all tables of the run.
-    filled_targets: Arc<Mutex<BTreeSet<String>>>,
+    earlier_rows: Arc<EarlierRows>,
+    query_hash: Option<u64>,
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,
     skips_bad_records: bool,
@@ -270,25 +270,23 @@ impl JobRun {
         self.is_resync && self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0)
     }
 
-    /// Reports that a keyed target has rows before the job's first write. Sinks call it when they begin, which is before sources do.
-    #[doc(hidden)]
-    pub fn note_filled_target(&self, sink: &str, target: &str) {
-        tracing::warn!(
-            sink,
-            hint = "if they are from an earlier copy of the same database table, and nothing else writes to the job's targets, \
-                    start it with --set resync=1 to replace them",
-            "{target} already has rows; keys that this job does not write stay in it"
-        );
-        if self.has_updates {
-            lock(&self.filled_targets).insert(target.to_owned());
-        }
-    }
-
-    /// The [filled](Self::note_filled_target) targets whose rows the job updates.
+    /// Sets the hash of a sink's query and of the servers that it reads. Only for a sink whose rows all come from new snapshots, and
+    /// which can replace those of its target.
     #[doc(hidden)]
     #[must_use]
-    pub fn filled_targets(&self) -> Vec<String> {
-        lock(&self.filled_targets).iter().cloned().collect()
+    pub fn with_query_hash(self, query_hash: Option<u64>) -> Self {
+        Self { query_hash, ..self }
+    }
+
+    pub(crate) fn query_hash(&self) -> Option<u64> {
+        self.query_hash
+    }
+
+    /// What the run's sinks have found in their targets.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier_rows(&self) -> &EarlierRows {
+        &self.earlier_rows
     }
 
     /// `None` if nothing links the run to earlier ones: the job has neither checkpoints nor a UID.

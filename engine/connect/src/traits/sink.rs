@@ -139,6 +139,9 @@ pub struct SinkCapabilities<'a> {
     /// Whether the job [goes on without it](JobRun::refuse_table) if its target refuses the table.
     #[doc(hidden)]
     pub may_be_paused: bool,
+    /// Whether it keeps the sinks that it commits with from holding a snapshot back.
+    #[doc(hidden)]
+    pub forces_partial_commits: bool,
     /// Whether programs can commit with [`Sink::commit`], which names no checkpoint.
     pub(crate) commits_without_version: bool,
 }

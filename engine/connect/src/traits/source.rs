@@ -119,6 +119,16 @@ pub struct SourceCapabilities<'a> {
     /// It follows a database's log, for whose positions a read can wait. Core 0 must read it.
     #[doc(hidden)]
     pub log_progress: Option<&'a LogProgress>,
+    /// It can tell its server from others that have the same address.
+    #[doc(hidden)]
+    pub server: Option<&'a dyn IdentifiedServer>,
+}
+
+/// The server of a source that [begins with a snapshot](SourceCapabilities::begins_with_snapshot).
+#[doc(hidden)]
+pub trait IdentifiedServer {
+    /// Asks the server.
+    fn server_id(&self) -> Result<String>;
 }
 
 impl<'a> SourceCapabilities<'a> {

@@ -8,12 +8,13 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::copy::{TableState, Tracker};
 use tiderace_connect::connect::{
-    AnySource, CheckpointListener, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource, Position, Resumable,
-    SourceCapabilities, SourceReader, SourceRef, TableSpec,
+    AnySource, CheckpointListener, ConnectorStatus, CoreInit, IdentifiedServer, JobRun, LinkedSource, NoRows, PlannedSource,
+    Position, Resumable, SourceCapabilities, SourceReader, SourceRef, TableSpec,
 };
 use tiderace_connect::connection::capture::{CaptureReader, DELIVERIES_MAX};
 
 use crate::capture::{Capture, Table};
+use crate::client::Connection;
 use crate::offset::{LogOffset, TableOffset};
 use crate::options::{Settings, Start};
 use crate::reader::{Member, Session};
@@ -64,6 +65,14 @@ impl MysqlSource {
     }
 }
 
+impl IdentifiedServer for MysqlSource {
+    fn server_id(&self) -> Result<String> {
+        let server = &self.settings.server;
+        let row = Connection::open(server, &Arc::default()).and_then(|mut connection| connection.row("SELECT @@server_uuid"));
+        row.map(|[id]| id).map_err(|fault| fault.diagnose(server))
+    }
+}
+
 impl PlannedSource for MysqlSource {
     fn schema(&self) -> SchemaRef {
         self.settings.schema.clone()
@@ -79,6 +88,7 @@ impl PlannedSource for MysqlSource {
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.linked = Some(self);
+        capabilities.server = Some(self);
         capabilities.log_progress = (!capabilities.is_bounded).then_some(&self.settings.progress);
         capabilities.copied_table = self.settings.copied.as_ref();
         capabilities.last_change_counts =

@@ -134,7 +134,7 @@ pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableH
     })
 }
 
-fn with_connection<T>(server: &Server, work: impl FnOnce(&mut Connection) -> PgResult<T>) -> Result<T> {
+pub fn with_connection<T>(server: &Server, work: impl FnOnce(&mut Connection) -> PgResult<T>) -> Result<T> {
     let never: Stop = Arc::new(|| false);
     let done = Connection::open(server, &never).and_then(|mut connection| {
         // A pooler keeps the search path only within a transaction.

@@ -288,7 +288,7 @@ impl DatabaseCopy {
         let mut statements = Vec::new();
         let tables = &database.unwrap_or(&placeholder).tables;
         let has_other_tables = tables.values().filter(|table| table.stage == Stage::Copied).count() > 1;
-        for (name, table) in tables.iter().filter(|(_, table)| table.stage != Stage::Gone && !table.is_without_sink) {
+        for (name, table) in tables.iter().filter(|(_, table)| table.stage != Stage::Gone && table.refusal.is_none()) {
             let copy = self.copy_options().map(|copy| CopyOptions {
                 is_stateless: table.is_stateless,
                 has_other_tables,

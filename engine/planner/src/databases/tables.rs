@@ -62,15 +62,12 @@ pub(super) struct CopiedTable {
     /// What the source has said of a paused table. No listing repeats it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_history: Option<History>,
-    /// Why it is paused, if its target has refused it.
+    /// Why it is paused, if its target has refused it. It then has no sink either, as that might not even begin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
     /// The last [refusal](crate::connect::TableRefusal::resumed) that a start has followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refusal: Option<u64>,
-    /// A refused table loses its sink too, which might not even begin.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_without_sink: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,13 +129,6 @@ impl CopiedDatabase {
         let text = format!("table `{table}` {verb}: {why}");
         self.warnings.push(text.clone());
         self.paused.insert(table, text);
-    }
-
-    /// Removes the sinks of refused tables, unless they `have_output`. That is discarded, so the next start removes those.
-    pub(crate) fn remove_refused_sinks(&mut self, copy: &DatabaseCopy, have_output: impl Fn(&str) -> bool) {
-        for (name, table) in &mut self.tables {
-            table.is_without_sink = table.refusal.is_some() && !have_output(&copy.target.of(name));
-        }
     }
 
     /// The names in the job of the sources and sinks of the tables that wait for a person.

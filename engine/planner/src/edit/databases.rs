@@ -224,12 +224,11 @@ pub(super) fn follow_tables(
         let evidence =
             Evidence { is_requested: &is_requested, ask: &ask, states: &states, refusal_of: &refusal_of, checkpoint_interval };
         let now = list(copy, secrets).and_then(|listed| copy.follow(before.as_ref(), listed, &evidence, &mut found));
-        let mut now = match (now, before) {
+        let now = match (now, before) {
             // The job waits for the server, and then notices any change.
             (Err(Diagnostic { code: Code::SourceUnavailable, .. }), Some(before)) => before,
             (now, _) => now?,
         };
-        now.remove_refused_sinks(copy, |sink| unpublished.contains(sink));
 
         let paused = Vec::from_iter(now.paused_names(copy).flatten());
         let void = requests.iter().filter(|request| paused.iter().any(|table| resync::names(request, table)));

@@ -18,6 +18,7 @@ mod moved_conditions;
 mod operators;
 mod outline;
 mod pairing;
+mod query_hashes;
 mod record;
 mod redact;
 mod restore;

@@ -10,7 +10,7 @@ use super::outline::Outline;
 use super::record::JobRecord;
 use super::resync::{self, Resync};
 use super::search::{Candidate, Search};
-use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict};
+use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict, query_hashes};
 use crate::databases::changes::Consequences;
 use crate::error::{Code, Diagnostic, Diagnostics};
 use crate::job::JobPlan;
@@ -38,7 +38,11 @@ impl Planner {
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(copying) = fresh.as_ref().ok().filter(|fresh| !fresh.copies().is_empty()) else {
-            return self.plan_for_state(sql, Box::new(|| fresh), stored, options, &Consequences::default());
+            let mut restore = self.plan_for_state(sql, Box::new(|| fresh), stored, options, &Consequences::default())?;
+            if options.lists_tables && !restore.is_unchanged() {
+                restore.migration.query_hashes = query_hashes::of(&restore.plan);
+            }
+            return Ok(restore);
         };
 
         let (databases, found) = follow_tables(copying, stored, &stored.map(unpublished).unwrap_or_default(), options)?;
@@ -97,7 +101,7 @@ impl Planner {
 
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
-            unpublished: unpublished(checkpoint),
+            unpublished: unpublished(checkpoint).into_iter().filter(|sink| !found.discarded.contains(sink)).collect(),
             ended: found.ended.clone(),
             requested: options.resync.clone(),
             ..Stored::default()

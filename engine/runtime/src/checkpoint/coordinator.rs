@@ -69,6 +69,8 @@ pub(crate) struct Coordinator {
     copies: BTreeMap<String, usize>,
     /// The result of [`crate::connect::TwoPhaseCommit::begin_checkpoints`] for each of `sinks`.
     committed: OnceLock<Vec<bool>>,
+    /// The tables that have found an earlier job's rows in their targets, and replace them.
+    reconciled: OnceLock<BTreeSet<String>>,
     /// Whether the run may do without sinks whose target is down.
     may_go_offline: bool,
     /// Set when the sinks have begun.
@@ -199,7 +201,7 @@ impl Coordinator {
         }
 
         if let Some(found) = directory.found.as_ref().filter(|_| !directory.is_published) {
-            tables.check(&found.parts[placement.worker], directory.path())?;
+            tables.check(&found.parts[placement.worker], directory.discarded_tables(), directory.path())?;
         }
 
         let remote = Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new);
@@ -240,6 +242,7 @@ impl Coordinator {
             control,
             sinks,
             committed: OnceLock::new(),
+            reconciled: OnceLock::new(),
             may_go_offline: placement.workers > 1 && has_run && is_unchanged && !state.had_finished(),
             offline: OnceLock::new(),
             has_queued_last: AtomicBool::new(false),
@@ -279,6 +282,7 @@ impl Coordinator {
 
         let tables = self.sink_runs(run);
         let begun = offline::begin(&tables, self.may_go_offline)?;
+        self.reconciled.get_or_init(|| run.earlier_rows().replaced());
         if begun.needs_persisting {
             self.on_mirror(|mirror| mirror.persist())?;
         }
@@ -310,6 +314,7 @@ impl Coordinator {
                 .with_write_history(self.undo.stamps.history(), *is_updated)
                 .with_refused_rows(self.refused_rows(sink).is_some())
                 .with_pausable_sink(sink.capabilities().may_be_paused.then(|| table_of(name)))
+                .with_query_hash(self.directory.start().and_then(|start| start.query_hashes.get(table_of(name)).copied()))
                 .with_resync(self.is_resync(name));
             if is_new_target(&self.directory, name, sink) {
                 run = run.with_new_target();
@@ -417,7 +422,7 @@ impl Coordinator {
 
         // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
         let mut part = stored.clone();
-        let discarded = self.directory.start().map_or(&[][..], |start| &start.discarded_tables);
+        let discarded = self.directory.discarded_tables();
         let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
         for pieces in lists {
             pieces.retain(|(node, _)| !self.begins_resync(node) && discarded.iter().all(|table| table != table_of(node)));
@@ -447,7 +452,8 @@ impl Coordinator {
 
     /// Whether this start resynchronizes the table of a sink node.
     fn begins_resync(&self, node: &str) -> bool {
-        self.directory.start().is_some_and(|start| start.replaced_tables.iter().any(|table| table == table_of(node)))
+        let requested = self.directory.start().into_iter().flat_map(|start| &start.replaced_tables);
+        requested.chain(self.reconciled.get().into_iter().flatten()).any(|table| table == table_of(node))
     }
 
     /// See [`JobRun::is_resync`].

@@ -308,6 +308,11 @@ impl Directory {
         self.start.as_ref()
     }
 
+    /// The tables whose unpublished output this start drops.
+    pub(super) fn discarded_tables(&self) -> &[String] {
+        self.start().map_or(&[], |start| &start.discarded_tables)
+    }
+
     /// The folder with the notes and tables that the run resumes from, if they aren't the volume's own.
     pub(super) fn staged(&self) -> Option<PathBuf> {
         self.start.as_ref().filter(|start| start.staged_job.is_some()).map(|_| Start::folder(&self.path))

@@ -34,6 +34,7 @@ pub(crate) fn hand_over(
     from: &StoredCheckpoint,
     to: &Target,
     plan: &dyn Fn() -> Result<Graph>,
+    discarded: &[String],
     checkpoint: &mut Checkpoint,
 ) -> Result<bool> {
     let tables = Tables::of(&plan()?);
@@ -49,7 +50,7 @@ pub(crate) fn hand_over(
     } else {
         let parts = &from.checkpoint().parts;
         for (worker, part) in unpublished(from) {
-            tables.check(part, &from.volumes()[worker])?;
+            tables.check(part, discarded, &from.volumes()[worker])?;
             if worker >= to.volumes.len() {
                 check_can_retire(from, worker, &tables)?;
             }

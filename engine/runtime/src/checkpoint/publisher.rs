@@ -112,9 +112,10 @@ impl Tables {
         Self(graph.sinks().into_iter().map(|(name, sink)| (name.to_owned(), sink.clone())).collect())
     }
 
-    /// Refuses a plan that cannot publish a part's output where it belongs. `path` is for messages.
-    pub fn check(&self, part: &Part, path: &Path) -> Result<()> {
-        for (_, node, _) in part.output(0).filter(|(.., pieces)| !pieces.is_empty()) {
+    /// Refuses a plan that cannot publish a part's output where it belongs, unless its table is `discarded`. `path` is for messages.
+    pub fn check(&self, part: &Part, discarded: &[String], path: &Path) -> Result<()> {
+        let is_discarded = |node| discarded.iter().any(|table| table == table_of(node));
+        for (_, node, _) in part.output(0).filter(|(_, node, pieces)| !pieces.is_empty() && !is_discarded(node)) {
             let table = table_of(node);
             let stored = part.sinks.iter().flatten().find(|record| record.table == table);
             let obstacle = match (self.index(node), stored) {

@@ -3,6 +3,7 @@
 //! It is scratch. The stored checkpoint stays the newest until the run has committed one, so a start that fails or is killed
 //! changes nothing, and the next one is prepared anew.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -54,6 +55,9 @@ pub(crate) struct Start {
     /// See [`Migration::discarded`](crate::restore::Migration::discarded).
     #[serde(default)]
     pub discarded_tables: Vec<String>,
+    /// See [`Migration::query_hashes`](crate::restore::Migration::query_hashes).
+    #[serde(default)]
+    pub query_hashes: BTreeMap<String, u64>,
     /// The state is not from this directory, so the first checkpoint is due at once.
     pub is_imported: bool,
     /// The state is a savepoint's, and the job has a new ID.

@@ -1,5 +1,7 @@
 //! The planner's decision on how a job's state gets from its stored plan to a new one.
 
+use std::collections::BTreeMap;
+
 use crate::graph::{Graph, Role, Route};
 use crate::state::InputEdit;
 
@@ -18,6 +20,9 @@ pub struct Migration {
     /// The sink tables whose unpublished output is dropped, as it is part of a load that will not end, or the target refuses it.
     #[doc(hidden)]
     pub discarded: Vec<String>,
+    /// By sink table; see [`JobRun::with_query_hash`](crate::connect::JobRun::with_query_hash).
+    #[doc(hidden)]
+    pub query_hashes: BTreeMap<String, u64>,
     /// The stored job's plan. Needed whenever state is rewritten.
     pub old: Option<Graph>,
     /// The time since the checkpoint doesn't count towards times to live.
@@ -83,6 +88,7 @@ impl Migration {
             backfills: Vec::new(),
             replaced: Vec::new(),
             discarded: Vec::new(),
+            query_hashes: BTreeMap::new(),
             old: None,
             skips_downtime: false,
         }

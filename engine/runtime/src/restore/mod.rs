@@ -149,6 +149,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         skips_downtime: migration.skips_downtime,
         replaced_tables: migration.replaced.clone(),
         discarded_tables: migration.discarded.clone(),
+        query_hashes: migration.query_hashes.clone(),
         has_movable_vnodes: stored.is_none_or(StoredCheckpoint::has_movable_vnodes),
         is_imported,
         is_rewound: is_imported && target.new_job,
@@ -351,7 +352,7 @@ fn stage(
         ..stored.checkpoint().clone()
     };
 
-    let is_published = hand_over(stored, target, request.plan_again, &mut checkpoint)?;
+    let is_published = hand_over(stored, target, request.plan_again, &request.migration.discarded, &mut checkpoint)?;
     for volume in &target.volumes {
         staged::write_manifest(volume, &checkpoint, is_published)?;
     }

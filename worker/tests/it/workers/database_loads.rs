@@ -121,8 +121,10 @@ fn a_new_job_does_not_discard_the_deletes_that_its_target_needs() {
     let mirror = "CREATE TABLE db.copy.t (id INT PRIMARY KEY NOT ENFORCED, v INT); INSERT INTO db.copy.t SELECT * FROM t;";
     write_job(&site, &(server.catalog("db") + &captured(&server, "") + mirror));
 
+    // As after version 0.3, the target doesn't know who has written it.
     let start_anew = || {
         drop(std::fs::remove_dir_all(site.path("state")));
+        server.sql_in("copy", "DROP TABLE IF EXISTS tiderace_writes");
         start(&site)
     };
     let copy_all = |mut job| {
@@ -145,4 +147,45 @@ fn a_new_job_does_not_discard_the_deletes_that_its_target_needs() {
     server.sql("DELETE FROM t; INSERT INTO t VALUES (5, 50)");
     server.sql_in("copy", "TRUNCATE t");
     copy_all(start_anew());
+}
+
+/// The statements that mirror the rows of `t` that fit a condition into `t` of a catalog.
+fn mirror(catalog: &str, condition: &str) -> String {
+    format!(
+        "CREATE TABLE {catalog}.copy.t (id INT PRIMARY KEY NOT ENFORCED, v INT);
+         INSERT INTO {catalog}.copy.t SELECT * FROM t WHERE {condition};"
+    )
+}
+
+#[test]
+fn a_mirror_that_starts_anew_replaces_only_its_own_rows() {
+    let Some(mysql) = Server::mysql() else { return };
+    let postgres = Server::postgres();
+    for (source, target) in [(&mysql, &postgres), (&postgres, &mysql)] {
+        let site = Site::new();
+        source.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0), (11, 0)");
+        target.sql_in("copy", "CREATE TABLE t (id INT PRIMARY KEY, v INT)");
+        let run_anew = |slot: &str, condition: &str, ids: &[&str]| {
+            let options = if matches!(source, Server::Postgres(_)) { format!(", 'slot.name' = '{slot}'") } else { String::new() };
+            let statements =
+                [target.catalog("db"), captured(source, &options), mirror("db", condition), mirror("ice", condition)];
+            write_job(&site, &statements.concat());
+            drop(std::fs::remove_dir_all(site.path("state")));
+
+            let mut job = start(&site);
+            await_rows(&mut job, ids, || in_database(target, "t", "id"));
+            await_rows(&mut job, ids, || in_lake(&site, "ice/copy/t", "id"));
+            job.stop()
+        };
+
+        run_anew("a", "id < 10", &["1", "2", "3"]);
+        source.sql("DELETE FROM t WHERE id = 2");
+        assert!(run_anew("b", "id < 10", &["1", "3"]).contains("they are replaced"));
+
+        // Once another query has written the targets, neither may delete.
+        assert!(run_anew("c", "id > 10", &["1", "3", "11"]).contains("already has rows"));
+        source.sql("INSERT INTO t VALUES (4, 0), (12, 0)");
+        assert!(run_anew("d", "id < 10", &["1", "3", "4", "11"]).contains("already has rows"));
+        assert!(run_anew("e", "id > 10", &["1", "3", "4", "11", "12"]).contains("already has rows"));
+    }
 }

@@ -329,6 +329,115 @@ fn a_table_that_its_target_refuses_is_paused_alone() {
     }
 }
 
+/// Waits until the job has started again without a table, and copies a new row of `orders`.
+#[track_caller]
+fn await_pause_alone(job: &mut Running, source: &Server, table: &str, orders: impl Fn() -> Vec<String>) {
+    let warning = format!("`x.shop.{table}` is paused: it was refused by its target");
+    until(&warning, || {
+        assert!(!job.has_exited(), "{}", job.notes());
+        holds(job.notes().contains(&warning), job.notes())
+    });
+    source.sql("INSERT INTO orders SELECT max(id) + 1 FROM orders");
+    await_rows(job, &source.sql("SELECT id FROM orders"), orders);
+}
+
+#[test]
+fn a_change_of_one_target_table_pauses_only_that() {
+    let Some(mysql) = Server::mysql() else { return };
+    let source = Server::postgres();
+    let common = ["ALTER TABLE t0 DROP COLUMN v", "TRUNCATE t1", "DROP TABLE t2"];
+    let deferred = "ALTER TABLE t3 ADD UNIQUE (v) DEFERRABLE INITIALLY DEFERRED";
+    let foreign = "ALTER TABLE t4 ADD FOREIGN KEY (v) REFERENCES orders DEFERRABLE INITIALLY DEFERRED NOT VALID";
+    let required = "ALTER TABLE t3 ADD own INT NOT NULL";
+
+    for (target, own) in [(&source, &[deferred, foreign][..]), (&mysql, &[required])] {
+        let site = Site::new();
+        let changes = Vec::from_iter(common.iter().chain(own));
+        source.sql("DROP TABLE IF EXISTS orders, t0, t1, t2, t3, t4; CREATE TABLE orders (id INT PRIMARY KEY); INSERT INTO orders VALUES (1)");
+        for at in 0..changes.len() {
+            source.sql(&format!("CREATE TABLE t{at} (id INT PRIMARY KEY, v INT); INSERT INTO t{at} VALUES (1, 70)"));
+        }
+        write_job(&site, &(target.catalog("db") + &source.copy("x", "db.copy", "ALL TABLES")));
+
+        let mut job = start(&site);
+        for at in 0..changes.len() {
+            await_rows(&mut job, &["70"], || in_database(target, &format!("t{at}"), "v"));
+        }
+        for (at, change) in changes.into_iter().enumerate() {
+            target.sql_in("copy", change);
+            source.sql(&format!("INSERT INTO t{at} VALUES (2, 70)"));
+            await_pause_alone(&mut job, &source, &format!("t{at}"), || in_database(target, "orders", "id"));
+        }
+
+        site.start("resync state t0 t1 t2").succeeds();
+        for table in ["t0", "t1", "t2"] {
+            until(table, || holds(in_database(target, table, "count(*)") == ["2"], job.notes()));
+            await_rows(&mut job, &["1|70", "2|70"], || in_database(target, table, "*"));
+        }
+        job.stop();
+    }
+}
+
+#[test]
+fn a_start_pauses_one_lost_table_but_stops_if_most_are_lost() {
+    let source = Server::postgres();
+    let site = Site::new();
+    for table in ["a", "b", "orders"] {
+        source.sql(&format!("CREATE TABLE {table} (id INT PRIMARY KEY); INSERT INTO {table} VALUES (1)"));
+    }
+    write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+    let rows = |table: &str| in_lake(&site, &format!("ice/copy/{table}"), "id");
+    let rename = |from: &str, to: &str| std::fs::rename(site.path(from), site.path(to)).unwrap();
+
+    let mut job = start(&site);
+    for table in ["a", "b", "orders"] {
+        await_rows(&mut job, &["1"], || rows(table));
+    }
+    job.stop();
+
+    rename("ice", "unmounted");
+    start(&site).fails_with(&["was dropped or replaced"]);
+    drop(std::fs::remove_dir_all(site.path("ice")));
+    rename("unmounted", "ice");
+
+    rename("ice/copy/a", "gone");
+    let mut job = start(&site);
+    await_pause_alone(&mut job, &source, "a", || rows("orders"));
+    assert!(!job.notes().contains("`x.shop.b` is paused"), "{}", job.notes());
+
+    rename("ice/copy/b", "gone too");
+    source.sql("INSERT INTO b VALUES (2)");
+    await_pause_alone(&mut job, &source, "b", || rows("orders"));
+}
+
+#[test]
+fn a_key_that_cannot_be_copied_pauses_its_table_until_it_is_corrected() {
+    let Some(mysql) = Server::mysql() else { return };
+    for (source, bad) in [
+        (Server::postgres(), "INSERT INTO t VALUES ('infinity')"),
+        (mysql, "SET sql_mode = ''; INSERT INTO t VALUES ('1980-00-00')"),
+    ] {
+        let site = Site::new();
+        source.sql(
+            "CREATE TABLE t (id DATE PRIMARY KEY); INSERT INTO t VALUES ('2027-01-01'); CREATE TABLE u (id INT PRIMARY KEY)",
+        );
+        write_job(&site, &source.copy("x", TO_LAKE, "ALL TABLES"));
+        let rows = |table: &str| in_lake(&site, &format!("ice/copy/{table}"), "id");
+
+        let mut job = start(&site);
+        await_rows(&mut job, &["2027-01-01"], || rows("t"));
+        source.sql(&format!("{bad}; INSERT INTO t VALUES ('2027-01-02'); INSERT INTO u VALUES (1)"));
+        await_rows(&mut job, &["1"], || rows("u"));
+
+        // The load that follows meets the same row.
+        until("a second pause", || holds(job.notes().matches("pausing `x.shop.t`").count() > 1, job.notes()));
+        assert!(job.notes().contains("has a row that can't be copied") && !job.notes().contains("1980"), "{}", job.notes());
+        source.sql("INSERT INTO u VALUES (2); DELETE FROM t WHERE id NOT BETWEEN '2000-01-01' AND '2100-01-01'");
+        await_rows(&mut job, &["1", "2"], || rows("u"));
+        await_rows(&mut job, &["2027-01-01", "2027-01-02"], || rows("t"));
+    }
+}
+
 #[test]
 fn a_request_for_a_table_that_stays_paused_does_not_empty_its_target() {
     let source = Server::postgres();

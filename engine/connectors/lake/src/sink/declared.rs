@@ -7,7 +7,7 @@ use arrow::datatypes::{Field, FieldRef, Schema};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::data_type_name;
 use tiderace_connect::connect::copy::CopyOptions;
-use tiderace_connect::connect::{JobRun, TableSpec};
+use tiderace_connect::connect::{FILL_AGAIN, JobRun, TableSpec};
 
 use super::convert::{find, fits, origins};
 use super::options::{SCHEMA_EVOLUTION, SinkOptions};
@@ -87,9 +87,8 @@ impl Declared {
 
     pub fn replaced(&self) -> Diagnostic {
         let message = format!("{} was dropped or replaced since this job began to write it", self.table.name());
-        Diagnostic::new(Code::TableChanged, message).hint(
-            "restore the table, and check that all workers see the same storage; or fill it again, with `tiderace resync` or a new checkpoint directory",
-        )
+        let hint = format!("{FILL_AGAIN}; or restore the table, and check that all workers see the same storage");
+        Diagnostic::new(Code::TableChanged, message).hint(hint)
     }
 
     /// Refuses a table that cannot take the sink's rows.

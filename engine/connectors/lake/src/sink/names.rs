@@ -26,6 +26,11 @@ pub(super) fn stamp_location(job: &str, snapshot: &dyn Snapshot) -> String {
     format!("{}/stamp-{:016x}", descriptor_folder(snapshot), Owner::new(job, snapshot).0)
 }
 
+/// The file with the table's [`SoleWriter`](tiderace_connect::connect::earlier_rows::SoleWriter).
+pub(super) fn writer_location(snapshot: &dyn Snapshot) -> String {
+    format!("{}/writer-{:016x}", descriptor_folder(snapshot), Owner::new("", snapshot).0)
+}
+
 /// Identifies a job, its sink and the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner(u64);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::exactly_once::{self, History, Record, Refusal, Stage, Verdict};
-use tiderace_connect::connect::{ACCEPT_LOSS, RunCheckpoints};
+use tiderace_connect::connect::{ACCEPT_LOSS, FILL_AGAIN, RunCheckpoints};
 use tiderace_connect::table_files;
 
 use super::declared::Declared;
@@ -99,8 +99,7 @@ pub(super) fn decide(
 
     if declared.options.accepted_loss != Some(sent) {
         return Err(error.hint(format!(
-            "restore the table's newest version, use `tiderace resync`, or fill a new table with a new checkpoint directory; \
-             to go on without those rows, set '{ACCEPT_LOSS}' = '{sent}'"
+            "{FILL_AGAIN}; or restore the table's newest version; to go on without those rows, set '{ACCEPT_LOSS}' = '{sent}'"
         )));
     }
 

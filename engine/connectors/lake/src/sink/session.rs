@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fs, io};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::JobRun;
+use tiderace_connect::connect::{JobRun, is_loss_of_rows};
 use uuid::Uuid;
 
 use super::declared::{Declared, MANAGED};
@@ -34,6 +34,7 @@ pub(super) struct Session {
     pub resumed: u64,
     /// The run's number; 0 without checkpoints.
     pub run: AtomicU64,
+    job: JobRun,
     marker_key: String,
     retyping: Retyping,
     /// With one share of the buffer.
@@ -55,6 +56,7 @@ impl Session {
             publisher: None,
             resumed: checkpoints.map_or(0, |checkpoints| checkpoints.version),
             run: AtomicU64::new(0),
+            job: run.without_sinks(),
             marker_key: marker_key(&job, &declared.name),
             retyping: declared.retyping(run),
             write: WriteOptions {
@@ -139,9 +141,24 @@ impl Session {
 
     pub fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
         match &self.publisher {
-            Some(publisher) => publisher.commit(self.run.load(Ordering::Relaxed), version, pieces),
+            Some(publisher) => {
+                publisher.commit(self.run.load(Ordering::Relaxed), version, pieces).inspect_err(|error| self.note_failure(error))
+            }
             None if pieces.is_empty() => Ok(()),
             None => Err(Diagnostic::internal("only worker 0 can commit to a lake table")),
+        }
+    }
+
+    /// The cause of a writer's failure: in a local folder, a table that was dropped takes the open files with it.
+    pub fn explain(&self, failure: Diagnostic) -> Diagnostic {
+        let error = self.declared.load().err().filter(is_loss_of_rows).unwrap_or(failure);
+        self.note_failure(&error);
+        error
+    }
+
+    fn note_failure(&self, error: &Diagnostic) {
+        if is_loss_of_rows(error) || error.code == Code::TableMismatch {
+            self.job.refuse_table(&error.message);
         }
     }
 }

@@ -2,12 +2,13 @@
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::JobRun;
+use tiderace_connect::connect::earlier_rows::{FoundTarget, SoleWriter};
 
 use super::declared::Declared;
 use super::names;
 use super::record::{self, TableRecord};
 use super::stamps::Stamps;
-use crate::table::{At, SnapshotRef};
+use crate::table::{At, Snapshot, SnapshotRef};
 
 /// Returns a snapshot that fits the sink, and the table's record if the job has checkpoints. Only for worker 0.
 pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) -> Result<(SnapshotRef, Option<TableRecord>)> {
@@ -38,8 +39,8 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
 
     let snapshot = declared.evolve(snapshot, &declared.retyping(run))?;
     let has_written = marker.is_some() || earlier.is_some();
-    if run.checkpoints.is_some() && !has_written && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
-        run.note_filled_target(&declared.name, &declared.table.name());
+    if declared.has_key() {
+        review_earlier_rows(declared, run, &*snapshot, has_written)?;
     }
 
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
@@ -48,4 +49,22 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     }
 
     Ok((snapshot, record))
+}
+
+fn review_earlier_rows(declared: &Declared, run: &JobRun, snapshot: &dyn Snapshot, has_written: bool) -> Result<()> {
+    let store = declared.table.store();
+    let location = names::writer_location(snapshot);
+    // A damaged record matches no job.
+    let writer = store.get_if_exists(&location)?.map(|content| serde_json::from_slice(&content).unwrap_or_default());
+    let is_filled = run.checkpoints.is_some() && !has_written && !run.is_resync() && !snapshot.files()?.is_empty();
+
+    let target = declared.table.name();
+    let found = FoundTarget { sink: &declared.name, target: &target, is_filled, writer: writer.map(SoleWriter::from_numbers) };
+    let Some(new) = found.review(run) else { return Ok(()) };
+    let [new, none] = [new, SoleWriter::NONE].map(|writer| serde_json::json!(writer.numbers()).to_string().into());
+    match writer {
+        Some(_) => store.put(&location, &new),
+        None if store.put_if_absent(&location, &new)? => Ok(()),
+        None => store.put(&location, &none),
+    }
 }

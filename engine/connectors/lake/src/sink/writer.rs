@@ -46,12 +46,10 @@ impl Writer {
     }
 
     fn store_piece(&mut self) -> Result<Option<String>> {
-        self.piece.take().map(|piece| piece.store(&self.session)).transpose()
+        self.piece.take().map(|piece| piece.store(&self.session)).transpose().map_err(|error| self.session.explain(error))
     }
-}
 
-impl SinkWriter for Writer {
-    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+    fn add(&mut self, changes: &Changes) -> Result<()> {
         let piece = match &mut self.piece {
             _ if changes.rows.num_rows() == 0 => return Ok(()),
             Some(piece) => piece,
@@ -85,6 +83,12 @@ impl SinkWriter for Writer {
             .map(|kinds| kinds.iter().zip(&is_kept).filter(|(_, is_kept)| **is_kept).map(|(kind, _)| *kind).collect());
         let rows = filter_record_batch(rows, &is_kept.into()).map_err(|error| Diagnostic::internal(error.to_string()))?;
         if rows.num_rows() == 0 { Ok(()) } else { piece.write(&Changes { rows, kinds }) }
+    }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+        self.add(changes).map_err(|error| self.session.explain(error))
     }
 
     fn take_rejected(&mut self) -> Vec<Rejected> {

@@ -242,7 +242,13 @@ impl Table {
 
     pub(super) fn deliver(&mut self, log: Option<(u64, Value)>) -> Attempt<()> {
         let own = (self.offset != self.delivered).then(|| self.offset.entry());
-        let rows = self.batches.take()?;
+        let mut rows = self.batches.take()?;
+        let rejected = rows.iter().find_map(|batch| batch.rejected.first());
+        if let Some(reason) = rejected.zip(self.settings.copied.as_ref()).and_then(|(row, table)| table.options.pause_for(row)) {
+            rows.clear();
+            self.pause(reason, TableChange::Unknown, false);
+        }
+
         let state = self.tracker.as_mut().and_then(|tracker| {
             tracker.count_replaced(std::mem::take(&mut self.batches.replaced));
             tracker.deliver(self.offset.is_complete())

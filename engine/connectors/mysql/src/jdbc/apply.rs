@@ -7,9 +7,9 @@ use std::collections::HashSet;
 use std::slice;
 
 use tiderace_base::error::{Code, Diagnostic, record};
-use tiderace_connect::connect::Rejected;
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::refusals::{self, Policy, Refusals, Refused};
+use tiderace_connect::connect::{Rejected, is_loss_of_rows};
 
 use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
 use super::sample;
@@ -33,6 +33,19 @@ const NO_PARENT: &[u64] = &[1216, 1452];
 /// The errors for a value that its column, a check or a trigger refuses.
 const INVALID: &[u64] =
     &[1048, 1062, 1264, 1265, 1267, 1270, 1271, 1292, 1366, 1367, 1406, 1416, 1526, 1644, 3140, 3819, 3854, 3988];
+/// The errors for a table's columns, triggers or privileges, and for a table that is gone.
+const OF_TABLE: &[u64] = &[1054, 1142, 1143, 1146, 1364, 1442, 1449, 3105];
+
+/// Call it before failing on a statement about a sink's table. A copy goes on without that table if the cause is its own.
+pub fn note_fault(refusals: &Refusals, fault: &Fault) {
+    match fault {
+        Fault::Refused(why) | Fault::Denied(why) if fault.has_number(OF_TABLE) => refusals.refuse_table(why),
+        Fault::Job(error) if error.code == Code::DatabaseRefused || is_loss_of_rows(error) => {
+            refusals.refuse_table(&error.message)
+        }
+        _ => {}
+    }
+}
 
 /// The changes of one sink that have one layout.
 struct Table<'a> {
@@ -91,7 +104,7 @@ impl Table<'_> {
         let layout = self.layout.clone();
         let bytes_max = self.statement_bytes_max;
         for found in refusals::sift(changes.len(), |rows| try_statement(connection, &layout, &changes[rows], bytes_max)) {
-            let (row, fault) = found?;
+            let (row, fault) = found.inspect_err(|fault| note_fault(self.refusals, fault))?;
             if is_blocked(&layout, &fault) {
                 self.lacks_parent = fault.has_number(NO_PARENT);
                 self.waiting.push(changes[row].to_owned());

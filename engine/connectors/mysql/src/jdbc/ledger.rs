@@ -8,6 +8,7 @@
 //! | `stamp` | a table of updates | the [`WriteStamp`] of the last write |
 //! | `rows` | a table of updates | when it was created, a hash of its greatest key, and when that was read |
 //! | `sample` | a table of updates | see [`Sample`] |
+//! | `writer` | a table, without a job | see [`SoleWriter`] |
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::earlier_rows::{FoundTarget, SoleWriter};
 use tiderace_connect::connect::exactly_once::{self, History, Record, Rival, Stage, Verdict};
 use tiderace_connect::connect::outbox::Outbox;
 use tiderace_connect::connect::refusals::Refused;
@@ -23,7 +25,7 @@ use tiderace_connect::connect::{
 };
 use tiderace_connect::table_files;
 
-use super::apply::{Applied, Changes};
+use super::apply::{Applied, Changes, note_fault};
 use super::changes::{Batch, Layout};
 use super::evolution;
 use super::records::{self, CommitRecord};
@@ -250,10 +252,8 @@ impl Ledger {
         let created = self.target.open(connection)?;
         if run.has_updates() {
             connection.execute(&format!("DELETE FROM {} WHERE FALSE", self.target.name))?;
-            if !run.is_resync() && !evolution::has_written(&self.settings, run)? && self.target.has_row(connection, None)? {
-                run.note_filled_target(&self.settings.name, &format!("table {}", self.target.name));
-            }
         }
+        self.review_earlier_rows(connection, run)?;
 
         self.published.as_ref().map_or(Ok(()), |published| published.claim(connection, token, Some(run)))?;
         self.commits.as_ref().map_or(Ok(()), |commits| commits.claim(connection, &self.settings, is_resumed))?;
@@ -266,6 +266,21 @@ impl Ledger {
         }
 
         self.note(connection, &created, self.stamps.as_ref().map(|(_, history)| history.origin()))
+    }
+
+    fn review_earlier_rows(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
+        let Settings { name, table, commit_table, .. } = &*self.settings;
+        let keeps_other_rows = run.has_updates() && !run.is_resync();
+        let is_filled =
+            keeps_other_rows && !evolution::has_written(&self.settings, run)? && self.target.has_row(connection, None)?;
+
+        // Without an owner, the user may lack the commit table.
+        let record = self.owner.as_ref().map(|_| CommitRecord::new(commit_table, "", &table.to_string(), "writer"));
+        let writer = record.as_ref().map_or(Ok(None), |record| record.lock(connection))?.map(SoleWriter::from_numbers);
+        let found = FoundTarget { sink: name, target: &format!("table {}", self.target.name), is_filled, writer };
+        let Some((record, new)) = record.zip(found.review(run)) else { return Ok(()) };
+        let [new, none] = [new, SoleWriter::NONE].map(|writer| writer.numbers().map(|number| number.to_string()).join(" "));
+        if writer.is_some() { record.store(connection, &new) } else { record.create(connection, &new, &none) }
     }
 
     fn check_owner(
@@ -452,7 +467,8 @@ impl Ledger {
                     load.published.claim(connection, self.session.token, None)?;
                 }
                 if load.published.advance(connection, self.session.token, version)? {
-                    new.push((at, load, load.ledger.before_write(connection)?));
+                    let created = load.ledger.before_write(connection);
+                    new.push((at, load, created.inspect_err(|fault| note_fault(&load.ledger.settings.refusals, fault))?));
                 }
             }
 

@@ -68,11 +68,16 @@ impl CommitRecord {
         words.and_then(|words| words.try_into().ok()).map(Some).ok_or_else(damaged)
     }
 
-    pub fn store(&self, connection: &mut Connection, value: &str) -> Attempt<()> {
+    /// Stores `value` in a row that was missing, or `otherwise` if another session has been first.
+    pub fn create(&self, connection: &mut Connection, value: &str, otherwise: &str) -> Attempt<()> {
         let Self { table, id } = self;
-        let value = literal(value);
+        let [value, otherwise] = [value, otherwise].map(literal);
         connection.execute(&format!(
-            "INSERT INTO {table} (job, name, kind, value) VALUES ({id}, {value}) ON DUPLICATE KEY UPDATE value = {value}"
+            "INSERT INTO {table} (job, name, kind, value) VALUES ({id}, {value}) ON DUPLICATE KEY UPDATE value = {otherwise}"
         ))
+    }
+
+    pub fn store(&self, connection: &mut Connection, value: &str) -> Attempt<()> {
+        self.create(connection, value, value)
     }
 }

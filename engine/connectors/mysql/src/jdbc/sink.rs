@@ -137,6 +137,7 @@ impl PlannedSink for Sink {
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
+        capabilities.forces_partial_commits = self.settings.delivery.allows_partial_commits;
         capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
         self.settings.refusals.declare(capabilities);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
-use tiderace_base::error::Result;
+use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::copy::ReplacedCount;
 use tiderace_connect::connect::{Rejected, SourceBatch};
@@ -14,6 +14,7 @@ use tiderace_connect::format::rejected;
 
 use super::offset::Table;
 use super::options::{Origin, Settings};
+use crate::fault::PgResult;
 use crate::message::Cell;
 use crate::values::{TextForm, append};
 
@@ -60,7 +61,7 @@ impl Batch {
         update: Option<&[usize]>,
         weight: i64,
         committed_us: i64,
-    ) -> Result<()> {
+    ) -> PgResult<()> {
         let settings = &self.settings;
         let rows = self.fields.rows();
         let unchanged = update.unwrap_or_default();
@@ -104,12 +105,16 @@ impl Batch {
                 let named =
                     settings.read.iter().zip(cells).map(|(at, cell)| (settings.declared[*at].clone(), Value::from(*cell)));
                 let raw = Value::from(named.collect::<Map<_, _>>()).to_string();
-                self.rejected.push(Rejected { position: None, ..rejected(*flaw, &table.full_name(), 0, raw.as_bytes()) });
+                let row = Rejected { position: None, ..rejected(*flaw, &table.full_name(), 0, raw.as_bytes()) };
+                if let Some(reason) = settings.copy().and_then(|copy| copy.pause_for(&row)) {
+                    return Err(table.fault(Diagnostic::new(row.code, reason)));
+                }
+                self.rejected.push(row);
             }
         }
 
         self.bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
-        if self.fields.rows() >= BATCH_ROWS || self.bytes >= BATCH_BYTES_MAX { self.seal() } else { Ok(()) }
+        if self.fields.rows() >= BATCH_ROWS || self.bytes >= BATCH_BYTES_MAX { Ok(self.seal()?) } else { Ok(()) }
     }
 
     fn seal(&mut self) -> Result<()> {

@@ -392,7 +392,7 @@ impl Log {
         }
 
         let update = head.replaces.then_some(&head.unchanged[..]);
-        Ok(self.batches[table.member].push(table, cells, update, head.weight, head.transaction.committed_us)?)
+        self.batches[table.member].push(table, cells, update, head.weight, head.transaction.committed_us)
     }
 
     /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when it is complete.

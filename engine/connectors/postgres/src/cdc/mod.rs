@@ -38,8 +38,8 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{
-    AnySource, CheckpointListener, ConnectorSpec, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource,
-    Position, ReplicationSlot, Resumable, Slot, SourceCapabilities, SourceReader,
+    AnySource, CheckpointListener, ConnectorSpec, ConnectorStatus, CoreInit, IdentifiedServer, JobRun, LinkedSource, NoRows,
+    PlannedSource, Position, ReplicationSlot, Resumable, Slot, SourceCapabilities, SourceReader,
 };
 
 pub use baseline::gained_columns;
@@ -50,6 +50,8 @@ use offset::{LogOffset, Phase};
 pub use options::{ONLY_OWN_ROWS, RUNTIME_OPTIONS, is_upsert};
 use options::{Origin, Settings, Start};
 pub use publication::out_of_reach;
+
+use crate::describe::with_connection;
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "postgres-cdc",
@@ -102,6 +104,12 @@ impl CdcSource {
     }
 }
 
+impl IdentifiedServer for CdcSource {
+    fn server_id(&self) -> Result<String> {
+        with_connection(&self.settings.server, |connection| connection.value("SELECT system_identifier FROM pg_control_system()"))
+    }
+}
+
 impl PlannedSource for CdcSource {
     fn schema(&self) -> SchemaRef {
         self.settings.schema.clone()
@@ -118,6 +126,7 @@ impl PlannedSource for CdcSource {
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.slot = Some(self);
+        capabilities.server = Some(self);
         capabilities.linked = Some(self);
         capabilities.log_progress = (!self.is_bounded()).then_some(&self.settings.progress);
         capabilities.copied_table = self.settings.copied.as_ref();

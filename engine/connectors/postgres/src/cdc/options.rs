@@ -313,7 +313,7 @@ impl Settings {
         })
     }
 
-    fn copy(&self) -> Option<&CopyOptions> {
+    pub fn copy(&self) -> Option<&CopyOptions> {
         self.copied.as_ref().map(|table| &*table.options)
     }
 

@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 5;
 
 /// Fails if the job's earlier slot has unread deletes of these tables, and a target still has the rows from before.
 pub fn check(connection: &mut Connection, settings: &Settings, tables: &[Table], run: &JobRun) -> PgResult<()> {
-    let targets = run.filled_targets();
+    let targets = run.earlier_rows().kept();
     if targets.is_empty() || !has_unread_deletes(connection, settings, tables)? {
         return Ok(());
     }

@@ -4,10 +4,10 @@
 
 use arrow::datatypes::Field;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::JobRun;
 use tiderace_connect::connect::column_type::Database::Postgres;
 use tiderace_connect::connect::column_type::POSTGRES_KEPT_TYPES;
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::{FILL_AGAIN, JobRun};
 use tiderace_connect::format::columns::sql_type;
 
 use super::sink::Settings;
@@ -49,7 +49,7 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
 
     if has_written(settings, run)? {
         let message = format!("table {table} was dropped or renamed, so a new one would lack the rows that the job has written");
-        let hint = "fill it again with `tiderace resync` or a new checkpoint directory; or restore the table";
+        let hint = format!("{FILL_AGAIN}; or restore the table");
         return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
     }
 

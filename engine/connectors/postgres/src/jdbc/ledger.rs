@@ -11,11 +11,11 @@ use tiderace_connect::connect::{RunCheckpoints, SinkCapabilities};
 use super::block::Target;
 use super::fence::EVICT_AFTER;
 use super::ordered::Stages;
-use super::refusals::Handling;
+use super::refusals::{Handling, is_of_row};
 use super::stamps::may_have_rows;
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal, parsed, refusal};
-use crate::fault::{PgResult, TICK};
+use crate::fault::{Fault, PgResult, TICK};
 use crate::server::Server;
 
 /// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
@@ -219,11 +219,28 @@ pub struct Load<'a> {
     pub stamp: Option<String>,
 }
 
-impl Load<'_> {
+impl<'a> Load<'a> {
     /// An empty table has nothing to reconcile, so its rows need not be staged.
     fn may_delete_other_keys(&self, connection: &mut Connection) -> PgResult<bool> {
         let replaces_by_key = SinkCapabilities::is_replacement(self.pieces) && !self.target.key.is_empty();
         Ok(replaces_by_key && may_have_rows(connection, &self.target.table)?)
+    }
+
+    fn empty_if_replaced(&self, connection: &mut Connection) -> PgResult<()> {
+        let replaces_all = SinkCapabilities::is_replacement(self.pieces) && self.target.key.is_empty();
+        if replaces_all { connection.execute(&format!("DELETE FROM {}", self.target.table)) } else { Ok(()) }
+    }
+
+    fn write(&self, connection: &mut Connection, refused: &mut Refused) -> PgResult<()> {
+        self.empty_if_replaced(connection)?;
+        self.ledger.each_block(self.pieces, |bytes| Ok(refused.append(self.refusals.apply(connection, bytes)?)?))
+    }
+
+    /// `number` is the load's among those of `stages`.
+    fn stage(&self, connection: &mut Connection, stages: &mut Stages<'a>, number: usize, has_other_keys: bool) -> PgResult<()> {
+        self.empty_if_replaced(connection)?;
+        self.ledger.each_block(self.pieces, |bytes| stages.add(connection, number, self.refusals, bytes))?;
+        if has_other_keys { stages.delete_other_rows(connection, number, self.refusals, self.target) } else { Ok(()) }
     }
 }
 
@@ -235,61 +252,86 @@ pub struct LoadSet<'a> {
     pub is_ordered: bool,
 }
 
-/// Applies a checkpoint's rows in one transaction, unless the database has them; returns those of each load that it refused.
-pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<Refused>> {
-    let mut refused = Vec::new();
-    let mut applied = Vec::new();
-    connection.execute(BEGIN)?;
-
-    for LoadSet { server, loads, is_ordered } in sets {
-        connection.execute(&server.set_search_path())?;
+impl LoadSet<'_> {
+    /// Applies the loads, inside a transaction. Appends the refused rows of each to `outcomes`, or `None` if the database has it.
+    fn apply(&self, connection: &mut Connection, version: u64, outcomes: &mut Vec<Option<Refused>>) -> PgResult<()> {
+        connection.execute(&self.server.set_search_path())?;
         let mut stages = Stages::default();
-        let have_other_keys = loads.iter().map(|load| load.may_delete_other_keys(connection)).collect::<PgResult<Vec<_>>>()?;
-        let is_ordered = *is_ordered || have_other_keys.contains(&true);
-        for (Load { ledger, target, refusals, pieces, stamp }, has_other_keys) in loads.iter().zip(have_other_keys) {
-            let Ledger { table, id, .. } = ledger;
-            let at = refused.len();
-            refused.push(Refused::new(refusals.rule.policy));
+        let have_other_keys =
+            self.loads.iter().map(|load| load.may_delete_other_keys(connection)).collect::<PgResult<Vec<_>>>()?;
+        let is_ordered = self.is_ordered || have_other_keys.contains(&true);
 
+        for (load, has_other_keys) in self.loads.iter().zip(have_other_keys) {
+            let Load { ledger, refusals, stamp, .. } = load;
             let (verdict, _) = ledger.lock(connection, version, |owner| (owner != ledger.owner).then_some(Rival::Process))?;
             if verdict == Verdict::Skip {
+                outcomes.push(None);
                 continue;
             }
 
-            applied.push((at, refusals, pieces));
             if let Some(stamp) = stamp {
                 connection.execute(stamp)?;
             }
 
-            if SinkCapabilities::is_replacement(pieces) && target.key.is_empty() {
-                connection.execute(&format!("DELETE FROM {}", target.table))?;
-            }
+            let mut refused = Refused::new(refusals.rule.policy);
+            let sent = match is_ordered {
+                true => load.stage(connection, &mut stages, outcomes.len(), has_other_keys),
+                false => load.write(connection, &mut refused),
+            };
+            sent.inspect_err(|fault| refusals.note_fault(fault))?;
+            outcomes.push(Some(refused));
 
-            if is_ordered {
-                ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
-                if has_other_keys {
-                    stages.delete_other_rows(connection, at, refusals, target)?;
-                }
-            } else {
-                ledger.each_block(pieces, |bytes| Ok(refused[at].append(refusals.apply(connection, bytes)?)?))?;
-            }
-
+            let Ledger { table, id, .. } = ledger;
             connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
         }
 
         for (at, rows) in stages.apply(connection)? {
-            refused[at].append(rows)?;
+            outcomes[at].get_or_insert_default().append(rows)?;
         }
+        Ok(())
+    }
+}
+
+/// Applies a checkpoint's rows in one transaction, unless the database has them; returns those of each load that it refused.
+pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<Refused>> {
+    let loads = || sets.iter().flat_map(|set| &set.loads);
+    let mut outcomes = Vec::new();
+    connection.execute(BEGIN)?;
+    for set in sets {
+        set.apply(connection, version, &mut outcomes)?;
     }
 
-    for (at, refusals, pieces) in applied {
-        refusals.rule.store(&pieces.concat(), &refused[at])?;
+    for (load, refused) in loads().zip(&outcomes) {
+        refused.as_ref().map_or(Ok(()), |refused| load.refusals.rule.store(&load.pieces.concat(), refused))?;
     }
 
-    connection.execute("COMMIT")?;
-    for load in sets.iter().flat_map(|set| &set.loads) {
+    let committed = connection.execute("COMMIT");
+    if matches!(&committed, Err(Fault::Refused { state, message }) if is_of_row(state, message)) {
+        // The commit's own error stands, whatever the search ends with.
+        drop(find_deferred_violation(connection, version, sets));
+    }
+    committed?;
+
+    for load in loads() {
         load.ledger.outbox.note_sent(version, load.pieces)?;
     }
+    Ok(outcomes.into_iter().map(Option::unwrap_or_default).collect())
+}
 
-    Ok(refused)
+/// A deferred constraint fails the commit, which names no sink. So the set that violates one is applied again with immediate
+/// constraints, and its sink reports the refusal. None of these transactions is committed.
+fn find_deferred_violation(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<()> {
+    const CHECK: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+
+    connection.until(b'Z')?;
+    for set in sets {
+        connection.execute(BEGIN)?;
+        set.apply(connection, version, &mut Vec::new())?;
+        if refusal(connection, |connection| connection.execute(CHECK))?.is_some() {
+            connection.execute(&format!("{BEGIN}; {CHECK}"))?;
+            return set.apply(connection, version, &mut Vec::new());
+        }
+        connection.execute("ROLLBACK")?;
+    }
+    Ok(())
 }

@@ -13,6 +13,7 @@ mod ordered;
 mod receipts;
 mod refusals;
 mod sink;
+mod sole_writer;
 mod source;
 mod stamps;
 mod types;

@@ -156,7 +156,8 @@ impl<'a> Stages<'a> {
 
         // These may free unique values, and fail without harm.
         for stage in self.stages.iter().rev().filter(|stage| !stage.cascades && !stage.target.key.is_empty()) {
-            try_part(connection, |connection| connection.execute(&stage.statement(Kind::Delete, &(0..stage.end.get()))))?;
+            try_part(connection, |connection| connection.execute(&stage.statement(Kind::Delete, &(0..stage.end.get()))))
+                .inspect_err(|fault| stage.refusals.note_fault(fault))?;
         }
 
         loop {
@@ -200,7 +201,8 @@ impl<'a> Stages<'a> {
         range: Range<u64>,
         is_last: bool,
     ) -> PgResult<()> {
-        let Some((state, message)) = try_part(connection, |connection| self.attempt(connection, stage, kind, &range))? else {
+        let tried = try_part(connection, |connection| self.attempt(connection, stage, kind, &range));
+        let Some((state, message)) = tried.inspect_err(|fault| stage.refusals.note_fault(fault))? else {
             return Ok(());
         };
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::jdbc::DEAD_LETTER_TABLE;
 use tiderace_connect::connect::refusals::{self, Policy, Refusals, Refused};
-use tiderace_connect::connect::{Options, Rejected};
+use tiderace_connect::connect::{Options, Rejected, is_loss_of_rows};
 
 use super::block::{self, Head};
 use crate::catalog::full_name;
@@ -22,10 +22,15 @@ pub struct Handling {
 }
 
 /// Whether an error is about a value or a constraint, or is a trigger's `RAISE EXCEPTION`.
-fn is_of_row(state: &str, message: &str) -> bool {
+pub fn is_of_row(state: &str, message: &str) -> bool {
     // A database that refuses all writes for a wraparound has the same state.
     let is_too_large = state == "54000" && (message.contains("index row") || message.contains("row is too big"));
     state.starts_with("22") || state.starts_with("23") || state == "P0001" || is_too_large
+}
+
+/// Whether an error of a statement on one table is about a row, or that table's definition or privileges.
+fn is_of_table(state: &str, message: &str) -> bool {
+    is_of_row(state, message) || ["0A", "42", "44", "55000", "P0"].iter().any(|class| state.starts_with(class))
 }
 
 /// Adds a hint to an error caused by a row.
@@ -87,6 +92,15 @@ impl Handling {
 
         connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
         Ok(Self { table: Some(full_name(connection, &table)?), rule: self.rule.clone() })
+    }
+
+    /// Call it before failing on a statement about the sink's table. A copy goes on without that table if the cause is its own.
+    pub fn note_fault(&self, fault: &Fault) {
+        match fault {
+            Fault::Refused { state, message } if is_of_table(state, message) => self.rule.refuse_table(&refusal(state, message)),
+            Fault::Job(error) if is_loss_of_rows(error) => self.rule.refuse_table(&error.message),
+            _ => {}
+        }
     }
 
     /// Applies the bytes of a block, inside a transaction.

@@ -22,7 +22,6 @@ use tiderace_connect::connection::Waiting;
 
 use super::block::{Block, Target};
 use super::columns::{Columns, Conversion};
-use super::evolution;
 use super::fence::Fence;
 use super::group::{Member, TargetChecks};
 use super::known_table::KnownTable;
@@ -32,6 +31,7 @@ use super::ordered::{self, Stages};
 use super::receipts::Receipts;
 use super::refusals::Handling;
 use super::stamps::{Stamps, has_rows};
+use super::{evolution, sole_writer};
 use crate::catalog::full_name;
 use crate::connection::Connection;
 use crate::fault::{PgResult, Stop};
@@ -78,6 +78,15 @@ impl Settings {
         }
 
         Stamps::check(connection, table, history, run.has_updates())
+    }
+
+    fn review_earlier_rows(&self, connection: &mut Connection, run: &JobRun, table: &str) -> PgResult<()> {
+        if run.worker() != 0 {
+            return Ok(());
+        }
+        let keeps_other_rows = run.has_updates() && !run.is_resync();
+        let is_filled = keeps_other_rows && !evolution::has_written(self, run)? && has_rows(connection, table)?;
+        sole_writer::review(connection, run, &self.name, table, is_filled)
     }
 
     /// Ends the commit of an earlier run that holds its locks.
@@ -277,11 +286,6 @@ impl JdbcSink {
         Handling::default().apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
 
-        let keeps_other_rows = run.has_updates() && !run.is_resync() && run.worker() == 0;
-        if keeps_other_rows && !evolution::has_written(settings, run)? && has_rows(&mut connection, &table)? {
-            run.note_filled_target(&settings.name, &format!("table {table}"));
-        }
-
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
 
@@ -294,6 +298,7 @@ impl JdbcSink {
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
+        settings.review_earlier_rows(&mut connection, run, &table)?;
 
         // Only the workers that write keep their record up to date.
         let known =
@@ -353,6 +358,7 @@ impl PlannedSink for JdbcSink {
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
         capabilities.may_start_offline = true;
+        capabilities.forces_partial_commits = self.settings.delivery.allows_partial_commits;
         capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
         capabilities.offline_outbox = (!capabilities.is_at_least_once).then_some(self);
         self.settings.refusals.rule.declare(capabilities);
@@ -455,7 +461,8 @@ impl TwoPhaseCommit for JdbcSink {
 
             let refused = link.persist(|connection| {
                 for (member, _) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()) {
-                    member.known.as_ref().map_or(Ok(()), |known| known.before_write(connection))?;
+                    let checked = member.known.as_ref().map_or(Ok(()), |known| known.before_write(connection));
+                    checked.inspect_err(|fault| member.refusals.note_fault(fault))?;
                 }
 
                 let mut sets = Vec::new();

@@ -6,12 +6,14 @@ use serde::{Deserialize, Serialize};
 use tiderace_connect::table_files;
 
 use crate::connect::outbox::Outbox;
-use crate::connect::{JobRun, RunCheckpoints, SinkRef};
+use crate::connect::{JobRun, RunCheckpoints, SinkRef, is_loss_of_rows};
 use crate::control::at_node;
 use crate::error::{Code, Diagnostic, Result};
 
 /// Holds a table's [`Earlier`].
 const FILE: &str = "offline-1";
+/// If more tables of a copy fail to begin, or more than half of them, the cause is their server's, and the job stops.
+const FAILED_TABLES_MAX: usize = 8;
 
 /// What earlier runs have recorded about a sink table.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -99,6 +101,12 @@ impl SinkRun {
         })
     }
 
+    /// Whether the job could go on without the table. A first start stops instead, so that the user sees what is wrong.
+    fn may_be_paused_for(&self, error: &Diagnostic) -> bool {
+        let may_be_its_own = error.code == Code::DatabaseRefused || is_loss_of_rows(error);
+        may_be_its_own && self.sink.capabilities().may_be_paused && self.checkpoints.version > 0
+    }
+
     fn begin_checkpoints(&self) -> Result<bool> {
         let sink = self.sink.capabilities().two_phase_commit;
         sink.map_or(Ok(false), |sink| sink.begin_checkpoints(&self.checkpoints.job, self.number))
@@ -126,8 +134,10 @@ pub(in crate::checkpoint) struct Begun {
 pub(in crate::checkpoint) fn begin(tables: &[SinkRun], may_go_offline: bool) -> Result<Begun> {
     let steps: [fn(&SinkRun) -> Result<bool>; 2] = [|table| table.begin().map(|()| false), SinkRun::begin_checkpoints];
     let mut results = vec![Ok(false); tables.len()];
+    let failed_max = FAILED_TABLES_MAX.min(tables.iter().filter(|table| table.sink.capabilities().may_be_paused).count() / 2);
 
     for step in steps {
+        let mut failed = Vec::new();
         for (at, table) in tables.iter().enumerate() {
             if results[at].is_err() {
                 continue;
@@ -141,6 +151,11 @@ pub(in crate::checkpoint) fn begin(tables: &[SinkRun], may_go_offline: bool) -> 
                 Err(error) => error,
             };
 
+            if failed.len() < failed_max && table.may_be_paused_for(&error) {
+                failed.push((table, error));
+                continue;
+            }
+
             let is_down = error.code == Code::SinkUnavailable && !table.run.is_aborted();
             let offline = if may_go_offline && is_down { offline_with(tables, at)? } else { None };
 
@@ -148,6 +163,13 @@ pub(in crate::checkpoint) fn begin(tables: &[SinkRun], may_go_offline: bool) -> 
                 tables[other].sink.planned().end();
                 results[other] = Err(table.awaited_by(&tables[other], &error));
             }
+        }
+
+        for (table, error) in &failed {
+            table.run.refuse_table(&error.message);
+        }
+        if let Some((table, error)) = failed.pop() {
+            return Err(at_node(error, "sink", &table.name));
         }
     }
 
