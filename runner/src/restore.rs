@@ -23,6 +23,8 @@ pub struct StatePolicy<'a> {
     pub previous: Option<&'a dyn Fn(&StoredCheckpoint) -> Result<Option<PreviousJob>>>,
     /// As in [`RestoreOptions`].
     pub allow_dropped_state: Option<Vec<String>>,
+    /// Likewise.
+    pub replays: bool,
 }
 
 /// An accepted restore. Keep `working` until the job has ended.
@@ -47,7 +49,7 @@ impl Restore {
         sql: &str,
         fresh: Result<JobPlan, Diagnostics>,
         working: WorkingDirectory,
-        StatePolicy { savepoint, previous, allow_dropped_state }: StatePolicy<'_>,
+        StatePolicy { savepoint, previous, allow_dropped_state, replays }: StatePolicy<'_>,
     ) -> Result<(Self, JobPlan), Diagnostics> {
         let own = StoredCheckpoint::open(working.path())?;
         let source = Choice::in_one_folder(savepoint, own).start(Ok)?;
@@ -59,6 +61,7 @@ impl Restore {
         let mut options = RestoreOptions::default();
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
         options.allow_dropped_state = allow_dropped_state;
+        options.replays = replays;
         options.is_savepoint = matches!(source, Source::Savepoint { .. });
         options.resync = crate::resync::read(working.path())?;
         options.lists_tables = true;

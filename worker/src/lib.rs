@@ -16,6 +16,7 @@
 //! | `allocator`, `log` | the memory and the log of a server |
 //! | `output` | errors, progress, tables and summaries |
 //! | `job` | the connectors of this build, and the job of a command line |
+//! | `side_job` | runs parts of a job beside it, for `diff --rows` and `verify` |
 //! | `listen` | the ports of `run --listen` |
 //! | `top` | watches the jobs of this machine |
 //! | `diff`, `job_test`, `query`, `savepoint` | the commands of those names, and `test` |
@@ -52,6 +53,7 @@ mod resync;
 mod run;
 mod savepoint;
 pub mod serve;
+mod side_job;
 mod signals;
 mod snapshot_commands;
 mod top;

@@ -67,6 +67,8 @@ pub use crate::traits::offline;
 #[doc(hidden)]
 pub use crate::traits::reload;
 #[doc(hidden)]
+pub use crate::traits::replay;
+#[doc(hidden)]
 pub use crate::traits::row_times;
 pub use crate::traits::run::{ConnectorStatus, FileMirror, Generation, JobRun, RunCheckpoints, RunFlags, Slot};
 pub use crate::traits::sink::{

@@ -43,6 +43,7 @@ pub struct PipelineBuilder {
     checkpoint_interval: Option<Duration>,
     max_parallelism: u32,
     allows_dropped_state: bool,
+    replays: bool,
     previous_sql: Option<String>,
     input_bytes: usize,
     output_bytes: usize,
@@ -84,6 +85,7 @@ impl PipelineBuilder {
             checkpoint_interval: None,
             max_parallelism: RunOptions::default().max_parallelism,
             allows_dropped_state: false,
+            replays: false,
             previous_sql: None,
             input_bytes: Self::INPUT_BYTES,
             output_bytes: Self::OUTPUT_BYTES,
@@ -225,6 +227,12 @@ impl PipelineBuilder {
         self
     }
 
+    /// Fills the operators that an edit of the SQL leaves without their earlier rows, by reading the sources again before the start.
+    pub fn replay(mut self) -> Self {
+        self.replays = true;
+        self
+    }
+
     /// The SQL before an edit, for a checkpoint of a release that did not record it.
     pub fn previous_sql(mut self, sql: impl Into<String>) -> Self {
         self.previous_sql = Some(sql.into());
@@ -303,6 +311,7 @@ impl PipelineBuilder {
         };
         let mut policy = StatePolicy::default();
         policy.previous = Some(&previous);
+        policy.replays = self.replays;
         policy.allow_dropped_state = self.allows_dropped_state.then(Vec::new);
 
         let (restore, plan) = Restore::plan(planner, sql, fresh, WorkingDirectory::open(&location, 1, &|_| {})?, policy)?;

@@ -33,7 +33,7 @@ pub fn outcome(verdicts: &[OperatorVerdict]) -> StateOutcome {
 pub fn changes(verdicts: &[OperatorVerdict], secrets: &Secrets) -> Vec<OperatorChange> {
     let mut changed: Vec<_> = verdicts.iter().filter(|one| one.verdict != Verdict::Keep && !one.is_inherited).collect();
     changed.sort_by_key(|one| Reverse((one.verdict == Verdict::Refuse, loses_state(one))));
-    changed.into_iter().take(OPERATORS_MAX).map(|one| change(&one.name, one.verdict, &one.reason, secrets)).collect()
+    changed.into_iter().take(OPERATORS_MAX).map(|one| change(&one.subject, one.verdict, &one.reason, secrets)).collect()
 }
 
 /// The operators whose state is removed or left incomplete.

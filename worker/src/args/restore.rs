@@ -13,6 +13,10 @@ pub(crate) struct ConsentArgs {
     #[arg(long, value_name = "OPERATORS", num_args = 0.., value_delimiter = ',', require_equals = true)]
     pub allow_dropped_state: Option<Vec<String>>,
 
+    /// Fill what the edit leaves without its earlier rows, by reading the sources' history again before the start
+    #[arg(long)]
+    pub replay: bool,
+
     /// The job before the edit, if its checkpoint is from a release that did not record the SQL
     #[arg(long, value_name = "JOB")]
     pub previous: Option<PathBuf>,
@@ -52,6 +56,7 @@ impl RestoreArgs {
         let flag = match (&self.restore_from, &self.consent.previous) {
             (Some(_), _) => "--restore-from",
             (_, Some(_)) => "--previous",
+            _ if self.consent.replay => "--replay",
             _ => return Ok(()),
         };
         Err(Diagnostic::new(Code::InvalidConfig, format!("{flag} needs a checkpoint directory")).hint("add --checkpoint-dir DIR"))

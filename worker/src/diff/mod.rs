@@ -1,33 +1,39 @@
 //! `tiderace diff`: says what a start with edited SQL would do to the state of each operator. It changes nothing.
 
+mod markdown;
+mod report;
+mod rows;
 mod several;
 
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::json;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
-use tiderace_engine::plan::{OperatorVerdict, PreviousJob, RestoreOptions, RestorePlan, Verdict};
-use tiderace_engine::runtime::remote::{LocalCopy, is_remote};
-use tiderace_engine::runtime::restore::{Shape, StoredCheckpoint};
+use tiderace_engine::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, RestoreOptions, RestorePlan};
+use tiderace_engine::runtime::remote::is_remote;
+use tiderace_engine::runtime::restore::Shape;
 use tiderace_node::job::planning::{self, Demand, Given};
 use tiderace_node::job::{machine, plan_check};
 use tiderace_node::job_file::{JobFile, JobText};
 
+use self::rows::{Edit, Preview};
+use crate::args::JobArgs;
 use crate::args::restore::ConsentArgs;
-use crate::args::{CheckFormat, JobArgs};
 use crate::exit::Exit;
 use crate::job::given;
 use crate::job::restore::previous_job;
+use crate::job::stored::{Stored, plan_of};
 use crate::output::console::Console;
-use crate::output::layout::printable;
 use crate::output::report::Located;
-use crate::output::text_table::TextTable;
+use crate::side_job::planned::Planned;
+use crate::side_job::session::Session;
 
 pub(crate) const HELP: &str = "\
 Examples:
   tiderace diff old.sql new.sql                 compare two versions of a job
   tiderace diff checkpoints job.sql --cores 4   compare a job with its checkpoints, also while it runs
+  tiderace diff checkpoints job.sql --rows      also count the rows that the edit adds, removes and changes
   tiderace diff checkpoints job.sql --previous old.sql
                                                 the same for checkpoints of Tiderace 0.1.0, which lack their SQL
   tiderace diff savepoint job.sql --format json | jq .operators
@@ -37,6 +43,7 @@ Verdicts:
   keep      the state is used as it is
   convert   the state is rewritten, and is then what the new SQL would have made
   rebuild   the state is computed again from the state of an earlier operator
+  replay    the state is computed again from the history of the sources; only with --replay
   forward   old rows count by the old SQL, and new rows by the new
   new       the operator is added, and has missed nothing
   partial   results lack the rows before the edit; needs --allow-dropped-state
@@ -63,9 +70,34 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub consent: ConsentArgs,
 
+    /// Run both jobs over the same input, and show the rows of sinks and views that differ
+    #[arg(long)]
+    pub rows: bool,
+
     /// Output format
-    #[arg(long, value_enum, default_value_t = CheckFormat::Text)]
-    pub format: CheckFormat,
+    #[arg(long, value_enum, default_value_t = DiffFormat::Text)]
+    pub format: DiffFormat,
+}
+
+impl DiffArgs {
+    fn reads_sources(&self) -> bool {
+        self.rows || self.consent.replay && holds_state(&self.old)
+    }
+
+    /// Placeholders stand in for missing secrets, unless sources are read.
+    fn given(&self, file: &JobFile) -> Result<Given, Diagnostic> {
+        if self.reads_sources() { given::to_run(&self.new, file) } else { given::to_plan(&self.new, file) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum DiffFormat {
+    /// Human-readable text
+    Text,
+    /// JSON
+    Json,
+    /// Markdown, for a pull request
+    Markdown,
 }
 
 /// Runs the command.
@@ -89,25 +121,22 @@ fn compare(console: &Console, arguments: &DiffArgs) -> Result<Exit, Exit> {
     let old = old.map(|old| old.job()).transpose().map_err(refuse)?;
     let comparison = Comparison::of(console, arguments, new, old)?;
     let written = match arguments.format {
-        CheckFormat::Json => console.rows(&format!("{:#}\n", comparison.json())),
-        CheckFormat::Text => comparison.print(console, arguments.consent.allow_dropped_state.is_some()),
+        DiffFormat::Json => console.rows(&format!("{:#}\n", comparison.json())),
+        DiffFormat::Markdown => console.rows(&comparison.markdown()),
+        DiffFormat::Text => comparison.print(console, arguments.consent.allow_dropped_state.is_some()),
     };
     Ok(if written == Exit::Success && comparison.refusal.is_some() { Exit::UserError } else { written })
-}
-
-/// Opens a checkpoint directory or a savepoint for reading. The copy must be kept while the checkpoint is read.
-pub(crate) fn open_stored(console: &Console, location: &Path) -> Result<(LocalCopy, StoredCheckpoint), Diagnostic> {
-    let copy = LocalCopy::open(location, &|text| console.info(text))?;
-    let stored = StoredCheckpoint::open(copy.path())?.ok_or_else(|| {
-        Diagnostic::new(Code::FileUnreadable, format!("there is no checkpoint in {}", location.display()))
-            .hint("give the job's --checkpoint-dir, or a savepoint")
-    })?;
-    Ok((copy, stored))
 }
 
 /// A folder with a manifest is a job, as for `check`.
 fn holds_state(path: &Path) -> bool {
     is_remote(path) || path.is_dir() && !path.join("job.yaml").exists()
+}
+
+/// The job before the edit.
+enum Old<'a> {
+    File(&'a JobFile, Box<Planner>),
+    Stored(Box<Stored>),
 }
 
 /// What a start of the new job would do.
@@ -119,115 +148,80 @@ struct Comparison {
     stored: Option<(u64, Shape)>,
     shape: Shape,
     refusal: Option<Diagnostic>,
+    /// See [`RestorePlan::can_replay`].
+    can_replay: bool,
+    rows: Option<Preview>,
 }
 
 impl Comparison {
     /// Without an `old` job, `arguments` name its checkpoints.
     fn of(console: &Console, arguments: &DiffArgs, file: JobFile, old: Option<JobFile>) -> Result<Self, Exit> {
         let alone = |error| console.refuse_alone(error);
-        let given = given::to_plan(&arguments.new, &file).map_err(alone)?;
+        let given = arguments.given(&file).map_err(alone)?;
         let shape = shape_of(arguments, &file).map_err(alone)?;
         let in_new = |errors: Diagnostics| console.refuse(&Located::in_sql(&errors, &file), &errors);
         let planner = planning::planner(&file, &given, shape.cores);
         let mut options = RestoreOptions::default();
         options.allow_dropped_state.clone_from(&arguments.consent.allow_dropped_state);
+        options.replays = arguments.consent.replay;
 
-        let (restore, stored): (RestorePlan, _) = if let Some(old) = &old {
-            (planner.diff(&file.sql, &old_job(console, arguments, old, shape.cores)?).map_err(in_new)?, None)
-        } else {
-            let (copy, stored) = open_stored(console, &arguments.old).map_err(alone)?;
-            let previous = arguments.consent.previous.as_deref().map(|path| previous_job(path, &given, stored.shape().cores));
-            options.previous = previous.transpose().map_err(alone)?;
-            options.is_savepoint = copy.is_savepoint();
-            let restore = planner.plan_restore(&file.sql, planner.plan(&file.sql), Some(&stored), &options);
-            (restore.map_err(in_new)?, Some((stored.version(), stored.shape())))
+        let open = if arguments.reads_sources() { Stored::open } else { Stored::without_positions };
+        let old = match &old {
+            Some(old) => Old::File(old, Box::new(old_planner(console, arguments, old, shape.cores)?)),
+            None => Old::Stored(Box::new(open(console, &arguments.old).map_err(alone)?)),
         };
-        let fits_workers = || if shape.workers > 1 { planning::check_workers(&restore.plan) } else { Ok(()) };
-        let refusal = fits_workers().and_then(|()| restore.check(&options)).err();
-        let refusal = refusal.map(|error| given.secrets.redact_diagnostic(error));
-        Ok(Self { file, given, verdicts: restore.verdicts, stored, shape, refusal })
-    }
-
-    /// The line of an operator's statement in the new job's file.
-    fn line(&self, operator: &OperatorVerdict) -> Option<usize> {
-        let own = operator.statement.filter(|span| self.file.included_at(span.start).is_none());
-        let start = self.file.locate(own.filter(|_| operator.verdict != Verdict::Dropped)?).start;
-        Some(self.file.quoted().text.get(..start)?.matches('\n').count() + 1)
-    }
-
-    /// The flag with which a refused start would go ahead, if there is one.
-    fn flag(&self) -> Option<String> {
-        let lossy =
-            self.verdicts.iter().filter(|one| !one.is_inherited && matches!(one.verdict, Verdict::Partial | Verdict::Dropped));
-        let ids: Vec<&str> = lossy.map(|operator| operator.id.as_str()).collect();
-        let is_hopeless = self.verdicts.iter().any(|operator| operator.verdict == Verdict::Refuse)
-            || self.refusal.as_ref().is_some_and(|error| error.code != Code::CheckpointMismatch);
-        (!ids.is_empty() && !is_hopeless).then(|| format!("--allow-dropped-state={}", ids.join(",")))
-    }
-
-    fn print(&self, console: &Console, has_consent: bool) -> Exit {
-        let mut table = TextTable::new(["operator", "id", "line", "verdict", "reason"]).numeric([2]);
-        for operator in &self.verdicts {
-            let line = self.line(operator).map(|line| line.to_string()).unwrap_or_default();
-            let reason = self.given.secrets.redact(&operator.reason);
-            table.row([operator.name.clone(), operator.id.clone(), line, operator.verdict.to_string(), reason]);
-        }
-
-        let cores = match self.stored {
-            None => format!("Both jobs were planned for {}.", self.shape),
-            Some((version, old)) if old == self.shape => format!("Checkpoint {version} stays on {old}."),
-            Some((version, old)) if old.max_parallelism == self.shape.max_parallelism => {
-                format!("Checkpoint {version} is moved from {old} to {}.", self.shape)
+        let restore = match &old {
+            Old::File(old, before) => planner.diff_with(&file.sql, &PreviousJob::new(Planner::clone(before), &old.sql), &options),
+            Old::Stored(stored) => {
+                let cores = stored.checkpoint.shape().cores;
+                let previous = arguments.consent.previous.as_deref().map(|path| previous_job(path, &given, cores));
+                options.previous = previous.transpose().map_err(alone)?;
+                options.is_savepoint = stored.copy.is_savepoint();
+                planner.plan_restore(&file.sql, planner.plan(&file.sql), Some(&stored.checkpoint), &options)
             }
-            Some((version, old)) => format!(
-                "Checkpoint {version} is moved from {old} with maxParallelism {} to {} with {}.",
-                old.max_parallelism, self.shape, self.shape.max_parallelism
-            ),
         };
+        let restore = restore.map_err(in_new)?;
+        let stored = if let Old::Stored(stored) = &old { Some(stored) } else { None };
 
-        let written = console.rows(&format!("{}\n{cores}\n", table.plain()));
-        if written != Exit::Success {
-            return written;
+        let fits_workers = || if shape.workers > 1 { planning::check_workers(&restore.plan) } else { Ok(()) };
+        let has_history = || match stored.filter(|_| restore.migration().replays()) {
+            Some(stored) => restore.migration().side_job(restore.plan.graph.clone(), &stored.positions).map(drop),
+            None => Ok(()),
+        };
+        let refusal = fits_workers().and_then(|()| restore.check(&options)).and_then(|()| has_history()).err();
+        let refusal = refusal.map(|error| given.secrets.redact_diagnostic(error));
+
+        let mut rows = None;
+        if arguments.rows {
+            let session = Session::start(console, &file, arguments.given(&file).map_err(alone)?, None, None).map_err(alone)?;
+            let failed = |errors: Diagnostics| match session.signal() {
+                Some(signal) => Exit::Interrupted(signal),
+                None => in_new(Diagnostics(errors.0.into_iter().map(|error| given.secrets.redact_diagnostic(error)).collect())),
+            };
+            rows = Some(preview(&session, &planner, &old, &restore).map_err(failed)?);
         }
 
-        let flag = self.flag();
-        // If only the flag is missing, the last line says all.
-        if let Some(error) = self.refusal.as_ref().filter(|_| flag.is_none() || has_consent) {
-            let errors = Diagnostics::from(error.clone());
-            console.refuse(&Located::in_sql(&errors, &self.file), &errors);
+        let stored = stored.map(|stored| (stored.checkpoint.version(), stored.checkpoint.shape()));
+        let RestorePlan { verdicts, can_replay, .. } = restore;
+        Ok(Self { file, given, verdicts, stored, shape, refusal, can_replay, rows })
+    }
+}
+
+fn preview(session: &Session<'_>, planner: &Planner, old: &Old<'_>, restore: &RestorePlan) -> Result<Preview, Diagnostics> {
+    // A job that resumes may keep the types and the rules that it began with.
+    let like = |plan: &JobPlan| planner.clone().edition(plan.edition()).version(plan.version());
+    let new = Planned::new(&like(&restore.plan).inherit(&restore.migration().record).cores(session.cores), &session.file.sql)?;
+
+    let (old, old_shape, positions) = match old {
+        Old::File(file, planner) => {
+            (Planned::new(&Planner::clone(planner).cores(session.cores), &file.sql)?, session.shape(), None)
         }
-
-        let last = match (&self.refusal, flag) {
-            (None, None) => "The job would start.".to_owned(),
-            (None, Some(_)) => "The job would start, and lose the state that --allow-dropped-state permits.".to_owned(),
-            (Some(_), Some(flag)) => format!("The job would start only with {flag}"),
-            (Some(_), None) => "The job would not start.".to_owned(),
-        };
-        console.rows(&format!("{}\n", printable(&last)))
-    }
-
-    fn json(&self) -> serde_json::Value {
-        let operator = |operator: &OperatorVerdict| {
-            json!({
-                "id": operator.id,
-                "name": operator.name,
-                "line": self.line(operator),
-                "verdict": operator.verdict.to_string(),
-                "reason": self.given.secrets.redact(&operator.reason),
-                "inherited": operator.is_inherited,
-            })
-        };
-
-        json!({
-            "operators": self.verdicts.iter().map(operator).collect::<Vec<_>>(),
-            "checkpoint": self.stored.map(|(version, _)| version),
-            "from": self.stored.map(|(_, shape)| shape_json(shape)),
-            "to": shape_json(self.shape),
-            "starts": self.refusal.is_none(),
-            "flag": self.flag(),
-            "error": self.refusal.as_ref().map(|error| plan_check::problem(error, Some(&self.file))),
-        })
-    }
+        Old::Stored(stored) => {
+            let Stored { checkpoint, positions, .. } = &**stored;
+            (Planned::by(planner, |planner| plan_of(planner, checkpoint))?, checkpoint.shape(), Some(positions))
+        }
+    };
+    Ok(Edit { old, old_shape, new, positions, restore }.preview(session)?)
 }
 
 /// `cores` counts those of all workers.
@@ -248,14 +242,14 @@ fn shape_of(arguments: &DiffArgs, file: &JobFile) -> Result<Shape, Diagnostic> {
 }
 
 /// The old job is planned here once, so that its errors are shown in its own text.
-fn old_job(console: &Console, arguments: &DiffArgs, file: &JobFile, cores: usize) -> Result<PreviousJob, Exit> {
+fn old_planner(console: &Console, arguments: &DiffArgs, file: &JobFile, cores: usize) -> Result<Planner, Exit> {
     if arguments.consent.previous.is_some() {
         let message = format!("--previous applies only to checkpoints, but {} is a job's file", arguments.old.display());
         return Err(console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove --previous")));
     }
 
-    let given = given::to_plan(&arguments.new, file).map_err(|error| console.refuse_alone(error))?;
+    let given = arguments.given(file).map_err(|error| console.refuse_alone(error))?;
     let planner = planning::planner(file, &given, cores);
     planner.plan(&file.sql).map_err(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))?;
-    Ok(PreviousJob::new(planner, &file.sql))
+    Ok(planner)
 }

@@ -7,8 +7,7 @@ use tiderace_crds::JobName;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_node::job_file::{JobFile, Jobs};
 
-use super::{Comparison, DiffArgs};
-use crate::args::CheckFormat;
+use super::{Comparison, DiffArgs, DiffFormat};
 use crate::exit::Exit;
 use crate::job::{check, given};
 use crate::output::console::Console;
@@ -62,6 +61,11 @@ pub(super) fn run(console: &Console, arguments: &DiffArgs, old: &Jobs<'_>, new: 
         return console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove the flag"));
     }
 
+    if arguments.rows || arguments.format == DiffFormat::Markdown {
+        let message = "--rows and --format markdown apply to one job, but these files are compared job by job";
+        return console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("compare files with one job each"));
+    }
+
     let mut unpaired: BTreeMap<&JobName, usize> = old.names.iter().zip(0..).collect();
     let mut report = Report::default();
     for (index, name) in new.names.iter().enumerate() {
@@ -69,7 +73,7 @@ pub(super) fn run(console: &Console, arguments: &DiffArgs, old: &Jobs<'_>, new: 
         let file = check::for_cluster(new, index).map_err(|unusable| console.refuse_file(&unusable));
         let change = file.and_then(|file| compare(console, arguments, before, file)).unwrap_or(Change::Invalid);
 
-        if let (Change::Edited(comparison), CheckFormat::Text) = (&change, arguments.format) {
+        if let (Change::Edited(comparison), DiffFormat::Text) = (&change, arguments.format) {
             console.rows(&format!("{}\n", printable(&name.to_string())));
             comparison.print(console, arguments.consent.allow_dropped_state.is_some());
             console.rows("\n");
@@ -82,8 +86,8 @@ pub(super) fn run(console: &Console, arguments: &DiffArgs, old: &Jobs<'_>, new: 
     }
 
     let text = match arguments.format {
-        CheckFormat::Text => report.text(),
-        CheckFormat::Json => format!("{:#}\n", json!({"starts": report.refused == 0, "jobs": report.jobs})),
+        DiffFormat::Text | DiffFormat::Markdown => report.text(),
+        DiffFormat::Json => format!("{:#}\n", json!({"starts": report.refused == 0, "jobs": report.jobs})),
     };
     match console.rows(&text) {
         Exit::Success if report.refused > 0 => Exit::UserError,

@@ -16,10 +16,11 @@ use tiderace_node::job_file::JobFile;
 
 use super::stored_rows::StoredRows;
 use crate::args::{self, JobArgs, RowsShown};
-use crate::diff::{open_stored, shape_json};
+use crate::diff::shape_json;
 use crate::exit::Exit;
 use crate::job::given;
 use crate::job::restore::previous_job;
+use crate::job::stored::open_stored;
 use crate::output::console::Console;
 use crate::output::progress::{bytes, counted, grouped, timestamp};
 use crate::output::text_table::{TextTable, shown};

@@ -5,3 +5,4 @@ pub(crate) mod connectors;
 pub(crate) mod drop_slots;
 pub(crate) mod given;
 pub(crate) mod restore;
+pub(crate) mod stored;

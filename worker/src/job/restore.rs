@@ -39,6 +39,7 @@ impl Starting<'_> {
         policy.savepoint = savepoint.transpose()?.map(|savepoint| (savepoint, arguments.mode()));
         policy.previous = Some(&previous);
         policy.allow_dropped_state.clone_from(&arguments.consent.allow_dropped_state);
+        policy.replays = arguments.consent.replay;
         Restore::plan(planner, &file.sql, planner.plan(&file.sql), working, policy)
     }
 
@@ -68,7 +69,7 @@ impl Starting<'_> {
                 _ => restore.changes.is_empty(),
             };
             for one in restore.verdicts.iter().filter(|one| !one.is_inherited).filter(is_told) {
-                console.info(&given.secrets.redact(&format!("edit: {} `{}`: {}", one.verdict, one.name, one.reason)));
+                console.info(&given.secrets.redact(&format!("edit: {} {}: {}", one.verdict, one.subject, one.reason)));
             }
         }
 

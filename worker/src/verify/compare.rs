@@ -3,7 +3,7 @@
 use tiderace_engine::error::Result;
 
 use super::digest::Mark;
-use super::sorter::{Records, SortRecord, Sorter, Spool};
+use crate::side_job::sorter::{Records, SortRecord, Sorter, Spool};
 
 /// How a key differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

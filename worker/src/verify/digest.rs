@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::error::ArrowError;
-use tiderace_engine::batch::Weights;
+use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::connect::blackhole::RowDigests;
 use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::ids::SplitId;
@@ -15,8 +15,9 @@ use twox_hash::XxHash3_64;
 use super::columns::Column;
 use super::key_log::KeyLog;
 use super::selection::SharedKey;
-use super::sorter::Sorter;
 use crate::output::result_table::formatters;
+use crate::side_job::Reader;
+use crate::side_job::sorter::Sorter;
 
 /// The longest value that is shown.
 const VALUE_CHARS_MAX: usize = 200;
@@ -152,6 +153,12 @@ impl Digester {
         }
 
         Ok(())
+    }
+}
+
+impl Reader for Digester {
+    fn read(&mut self, DeltaBatch { rows, weights, .. }: &DeltaBatch) -> Result<()> {
+        self.add_expected(rows, weights)
     }
 }
 

@@ -1,50 +1,54 @@
-//! Gets the rows that the targets should have: by running the job once over its sources' current rows, or from a checkpoint.
+//! Gets the rows that the targets should have: from a side job over the sources' current rows or their history, or from a checkpoint.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use arrow::array::RecordBatch;
-use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::key_selection::KeySelection;
-use tiderace_engine::connect::values::ValuesSource;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
-use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
-use tiderace_engine::runtime::graph::{Graph, Input, Role, Route, SourceSpec};
-use tiderace_engine::runtime::restore::Scratch;
-use tiderace_engine::runtime::{Job, JobProgress, RunOptions};
-use tiderace_node::job::connector_status::Waits;
+use tiderace_engine::plan::JobPlan;
+use tiderace_engine::runtime::JobProgress;
+use tiderace_engine::runtime::graph::{Graph, Role};
+use tiderace_engine::runtime::restore::{Scratch, SideJob};
 
 use super::digest::{Collector, Digester};
-use super::job::{Declaration, Planned, VerifiedJob};
-use super::session::{Session, Stall, temporary_failed};
-use super::sources;
-use super::tables::{Table, listed_nodes, sink_nodes, upstream};
+use super::job::VerifiedJob;
+use super::tables::{Basis, Table, stored_nodes};
 use super::target::Target;
 use crate::output::progress::counted;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::side_job::planned::{Declaration, Planned};
+use crate::side_job::session::Session;
+use crate::side_job::{self, sink_nodes, sources, upstream};
 
 type Wanted<'a> = (&'a Target<'a>, &'a Collector);
 
-/// Returns the number of each recomputed table's collector, and how many rows were rejected on the way to it.
+/// For each table that a side job has computed, returns the number of its collector, and how many rows were rejected on the way to it.
 pub(super) fn read(
     session: &Session<'_>,
     job: &VerifiedJob<'_>,
     tables: &[Wanted<'_>],
 ) -> Result<BTreeMap<usize, u64>, Diagnostics> {
-    let (recomputed, listed): (Vec<Wanted<'_>>, Vec<Wanted<'_>>) =
-        tables.iter().partition(|(target, _)| target.table.is_recomputed);
+    let with = |basis| Vec::from_iter(tables.iter().copied().filter(|(target, _)| target.table.basis == basis));
+    let [recomputed, listed, replayed] = [Basis::Recomputed, Basis::Listed, Basis::Replayed].map(with);
     let mut rejected = BTreeMap::new();
+
     if !recomputed.is_empty() {
         let planned = job.plan()?;
-        let progress = run(session, &planned, bounded_graph(&planned, &recomputed)?)?;
-        let sinks = sink_nodes(&planned.plan.graph);
-        for (Target { table, .. }, collector) in &recomputed {
-            let nodes = upstream(&planned.plan.graph, &sinks[table.name.as_str()]);
-            let counts = nodes.iter().flat_map(|at| &progress.nodes[*at].rejected).map(|(_, rows)| rows);
-            rejected.insert(collector.table, counts.sum());
+        let progress = side_job::run(session, &planned.plan, session.shape(), over_current_rows(&planned, &recomputed)?)?;
+        rejected.extend(rejected_rows(&planned.plan, &progress, &recomputed));
+    }
+
+    if !replayed.is_empty() {
+        let (stored, plan) = job.stored()?;
+        let (graph, taps) = with_taps(&plan, &replayed)?;
+        let needed = upstream(&graph, &taps.concat());
+        let is_table =
+            |at: &usize| matches!(&graph.nodes[*at].role, Role::Source(spec) if spec.source.capabilities().replayable.is_some());
+
+        let mut side = SideJob::new(graph.clone(), &needed);
+        for source in needed.into_iter().filter(is_table) {
+            side.read_again(source, &stored.positions, &plan.graph)?;
         }
+        let progress = side_job::run(session, &plan, stored.checkpoint.shape(), side)?;
+        rejected.extend(rejected_rows(&plan, &progress, &replayed));
     }
 
     if !listed.is_empty() {
@@ -54,46 +58,45 @@ pub(super) fn read(
     Ok(rejected)
 }
 
+fn rejected_rows(plan: &JobPlan, progress: &JobProgress, tables: &[Wanted<'_>]) -> Vec<(usize, u64)> {
+    let sinks = sink_nodes(&plan.graph);
+    let of_table = |(Target { table, .. }, collector): &Wanted<'_>| {
+        let nodes = upstream(&plan.graph, &sinks[table.name.as_str()]);
+        (collector.table, nodes.iter().flat_map(|at| &progress.nodes[*at].rejected).map(|(_, rows)| rows).sum())
+    };
+    tables.iter().map(of_table).collect()
+}
+
 fn changed(table: &Table) -> Diagnostic {
     Diagnostic::new(Code::CheckpointMismatch, format!("the job's definition of `{}` has changed meanwhile", table.name))
         .hint("verify it again")
 }
 
-/// Takes the place of a sink. As an operator it gets weights, and needs neither netting nor a thread.
-struct Tap(Digester);
-
-impl Operator for Tap {
-    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
-        self.0.add_expected(&batch.rows, &batch.weights)
+/// The plan's graph with digesters in the place of the tables' sinks, and these nodes for each table.
+fn with_taps(plan: &JobPlan, tables: &[Wanted<'_>]) -> Result<(Graph, Vec<Vec<usize>>)> {
+    let sinks = sink_nodes(&plan.graph);
+    let mut graph = plan.graph.clone();
+    let mut taps = Vec::new();
+    for (Target { table, .. }, collector) in tables {
+        let nodes = stored_nodes(plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
+        for at in nodes {
+            let collector = (*collector).clone();
+            side_job::tap(&mut graph, plan, *at, move || Digester::new(&collector)).ok_or_else(|| changed(table))?;
+        }
+        taps.push(nodes.to_vec());
     }
 
-    fn on_mark(&mut self, _mark: &EpochMark, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
-        Ok(Progress::Done)
-    }
+    Ok((graph, taps))
 }
 
-/// The job's graph with sources that end, and without any sink. Nodes keep their numbers, so those that no table needs become
-/// sources without rows.
-fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
-    let sinks = sink_nodes(&planned.plan.graph);
-    let mut graph = planned.plan.graph.clone();
-    let mut taps = Vec::new();
-    let mut selections = BTreeMap::<usize, Option<KeySelection>>::new();
-    for (Target { table, selection, .. }, collector) in tables {
-        let first = taps.len();
-        for at in sinks.get(table.name.as_str()).ok_or_else(|| changed(table))? {
-            let node = &mut graph.nodes[*at];
-            let collector = (*collector).clone();
-            let inputs = planned.plan.result_nodes(*at).filter(|_| node.schema.fields().len() == table.written.fields().len());
-            let inputs = inputs.ok_or_else(|| changed(table))?.into_iter();
-            node.inputs = inputs.map(|from| Input { from, port: PORT_MAIN, route: Route::Local }).collect();
-            node.role = Role::Operator(Arc::new(move |_| Ok(Box::new(Tap(Digester::new(&collector))))));
-            taps.push(*at);
-        }
+fn over_current_rows(planned: &Planned, tables: &[Wanted<'_>]) -> Result<SideJob> {
+    let (graph, taps) = with_taps(&planned.plan, tables)?;
 
-        // A source that several tables share must deliver the rows of each.
+    // A source that several tables share must deliver the rows of each.
+    let mut selections = BTreeMap::<usize, Option<KeySelection>>::new();
+    for ((Target { selection, .. }, _), taps) in tables.iter().zip(&taps) {
         let own = selection.as_ref().map(|selection| &selection.of_source);
-        for at in upstream(&graph, &taps[first..]).into_iter().filter(|at| graph.nodes[*at].inputs.is_empty()) {
+        for at in upstream(&graph, taps).into_iter().filter(|at| graph.nodes[*at].inputs.is_empty()) {
             let keys = match selections.get(&at) {
                 Some(others) => others.as_ref().zip(own).and_then(|(others, own)| others.union(own)),
                 None => own.cloned(),
@@ -102,70 +105,22 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
         }
     }
 
-    let needed = upstream(&graph, &taps);
-    for (at, node) in graph.nodes.iter_mut().enumerate() {
-        if !needed.contains(&at) {
-            let source = ValuesSource::new(RecordBatch::new_empty(node.schema.clone()));
-            node.role = Role::Source(SourceSpec { source, chain: None, watermark: None });
-            node.inputs = Vec::new();
-        } else if let Role::Source(spec) = &mut node.role
-            && let Some(table) = planned.source(&node.name, &spec.source)
-        {
-            let mut bounded = sources::read_once(table, &spec.source).map_err(Diagnostic::internal)?;
-            if let Some(keys) = selections.remove(&at).flatten() {
-                let own = || Declaration { schema: spec.source.planned().schema(), ..table.clone() };
-                bounded = Some(sources::with_keys(bounded.unwrap_or_else(own), keys));
-            }
-            if let Some(bounded) = bounded {
-                spec.source = bounded.into_source()?;
-            }
-            // One table's snapshot must not wait for the event time of another.
-            if let Some(watermark) = &mut spec.watermark {
-                watermark.max_drift = None;
-            }
+    let needed = upstream(&graph, &taps.concat());
+    let mut job = SideJob::new(graph, &needed);
+    for (at, keys) in selections {
+        let node = &mut job.graph.nodes[at];
+        let Role::Source(spec) = &mut node.role else { continue };
+        let Some(table) = planned.source(&node.name, &spec.source) else { continue };
+
+        let mut bounded = sources::read_once(table, &spec.source).map_err(Diagnostic::internal)?;
+        if let Some(keys) = keys {
+            let own = || Declaration { schema: spec.source.planned().schema(), ..table.clone() };
+            bounded = Some(sources::with_keys(bounded.unwrap_or_else(own), keys));
         }
+        sources::end(spec, bounded)?;
     }
 
-    // The tables of a database then share a connection and a moment. The warnings are about slots.
-    drop(graph.link_sources());
-    Ok(graph)
-}
-
-fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProgress> {
-    // The job's own state directory is in use.
-    let folder = tempfile::tempdir().map_err(temporary_failed)?;
-    let options = RunOptions {
-        memory_bytes: session.state_bytes(),
-        state_directory: Some(folder.path().to_owned()),
-        pin: false,
-        interval_ms: RunOptions::default().interval_ms,
-        ..tiderace_runner::job_options(
-            &planned.plan,
-            &format!("{}-verify", session.file.name),
-            session.cores,
-            session.file.max_parallelism,
-        )
-    };
-    let job = Job::launch(None, graph, options, None);
-    let mut waits = Waits::default();
-    let mut stall = Stall::new();
-    while !job.is_finished() {
-        std::thread::sleep(POLL_INTERVAL);
-        for text in &waits.changes(&job.connectors()) {
-            session.say(text);
-        }
-
-        let progress = job.progress();
-        let read = || format!("read {} of the sources", counted(progress.sources().map(|node| node.rows_in).sum(), "row"));
-        let moved = progress.nodes.iter().map(|node| node.rows_in).sum();
-        if let Err(error) = session.tick(read).and_then(|()| stall.check(moved, "the sources")) {
-            job.abandon();
-            return Err(error);
-        }
-    }
-
-    job.wait().map_err(|error| job.refused_record().map_or(error.clone(), |record| record.told_with(error)))?;
-    Ok(job.progress())
+    Ok(job)
 }
 
 fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> Result<(), Diagnostics> {
@@ -173,8 +128,11 @@ fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> 
     let sinks = sink_nodes(&pinned.plan.graph);
     let mut digesters = BTreeMap::new();
     for (Target { table, .. }, collector) in tables {
-        let nodes = listed_nodes(&pinned.plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
-        digesters.extend(nodes.into_iter().map(|node| (node, Digester::new(collector))));
+        let nodes = stored_nodes(&pinned.plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
+        if nodes.iter().any(|node| pinned.plan.listing_obstacle(*node).is_some()) {
+            return Err(changed(table).into());
+        }
+        digesters.extend(nodes.iter().map(|node| (*node, Digester::new(collector))));
     }
 
     let scratch = Scratch::new(session.state_bytes(), Some(pinned.folder.path().join("state")));

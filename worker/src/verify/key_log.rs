@@ -6,7 +6,7 @@ use std::io::{BufReader, Read as _, Seek as _, Write as _};
 use arrow::row::Rows;
 use tiderace_engine::error::Result;
 
-use super::session::temporary_failed;
+use crate::side_job::session::temporary_failed;
 
 /// A longer key is left out, so its table is read whole while it is a suspect. This limits memory and the length of queries.
 const KEY_BYTES_MAX: usize = 1024;

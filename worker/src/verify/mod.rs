@@ -1,7 +1,7 @@
 //! `tiderace verify`: compares a job's keyed targets with its result. `docs/design/databases.md` has the reasons.
 //!
 //! ```text
-//! job ─▶ tables ─┬─ expected: recomputed, or from a checkpoint ─┬─▶ digest ─▶ sorter ─▶ compare ─▶ rounds ─▶ report
+//! job ─▶ tables ─┬─ expected: recomputed, listed or replayed ───┬─▶ digest ─▶ sorter ─▶ compare ─▶ rounds ─▶ report
 //!                └─ target: read as a source ───────────────────┘      └─▶ key_log ─▶ selection: the keys of the next round
 //! ```
 
@@ -15,9 +15,6 @@ mod metrics;
 mod report;
 mod rounds;
 mod selection;
-mod session;
-mod sorter;
-mod sources;
 mod tables;
 mod target;
 
@@ -32,12 +29,13 @@ use tiderace_engine::error::{Diagnostic, Diagnostics};
 use self::job::VerifiedJob;
 use self::metrics::Metrics;
 use self::report::{Status, TableReport};
-use self::session::Session;
 use crate::args::{self, JobArgs};
 use crate::exit::{Exit, Outcome};
+use crate::job::given;
 use crate::output::console::Console;
 use crate::output::progress::duration;
 use crate::output::report::Located;
+use crate::side_job::session::Session;
 
 /// How often repaired tables are verified before the repair counts as failed.
 const REPAIR_CHECKS_MAX: usize = 10;
@@ -47,6 +45,7 @@ Examples:
   tiderace verify mirror.sql                                    all targets with a primary key
   tiderace verify mirror.sql orders --repair                    one target; resynchronize it if it differs
   tiderace verify totals.sql --checkpoint-dir checkpoints       a job that reads Kafka
+  tiderace verify job.sql clicks --checkpoint-dir checkpoints   a target whose rows no state has; reads the history again
   tiderace verify mirror.yaml --every 1h --metrics-port 9464
 
 The job may be running. Without --repair, nothing is changed.
@@ -101,7 +100,8 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
         Ok(file) => file,
         Err(exit) => return exit.into(),
     };
-    let started = Session::start(console, &file, arguments).and_then(|session| {
+    let started = given::to_run(&arguments.job, &file).and_then(|given| {
+        let session = Session::start(console, &file, given, arguments.job.cores, arguments.memory.as_ref())?;
         let metrics = arguments.metrics_port.map(|port| Metrics::serve(arguments.listen_address, port)).transpose()?;
         Ok((session, metrics))
     });
@@ -113,7 +113,7 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
     let mut is_first = true;
     loop {
         let began = Instant::now();
-        let job = VerifiedJob::open(&session);
+        let job = VerifiedJob::open(&session, arguments);
         let is_refused = job.is_err();
         let reports = job.and_then(|job| verify(&session, &job));
         if let Some(signal) = session.signal() {
@@ -150,7 +150,7 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
 fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableReport>, Diagnostics> {
     let mut reports = rounds::compare(session, job, &Vec::from_iter(0..job.tables.len()))?;
     reports.extend(job.skipped.iter().cloned());
-    add_omissions(session, job, &mut reports)?;
+    add_omissions(job, &mut reports)?;
     report::print(session, &reports);
 
     let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
@@ -159,7 +159,7 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
         session.say("the job is not running, so its targets may only be behind");
     }
 
-    if !session.arguments.repair || differing.is_empty() {
+    if !job.arguments.repair || differing.is_empty() {
         return Ok(reports);
     }
 
@@ -187,12 +187,12 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
 }
 
 /// Adds what the copied databases have and the job leaves out. A table that isn't copied gets a report, unless others were named.
-fn add_omissions(session: &Session<'_>, job: &VerifiedJob<'_>, reports: &mut Vec<TableReport>) -> Result<(), Diagnostic> {
+fn add_omissions(job: &VerifiedJob<'_>, reports: &mut Vec<TableReport>) -> Result<(), Diagnostic> {
     let Some(check) = &job.table_check else { return Ok(()) };
     for (name, omission) in check.omissions()? {
         if let Some(report) = reports.iter_mut().find(|report| report.name == name) {
             report.omissions.push(omission);
-        } else if session.arguments.tables.is_empty() {
+        } else if job.arguments.tables.is_empty() {
             reports.push(TableReport { omissions: vec![omission], ..TableReport::new(&name) });
         }
     }
@@ -205,6 +205,10 @@ fn request_repair(session: &Session<'_>, job: &VerifiedJob<'_>, differing: &[usi
     let mut names = Vec::from_iter(differing.iter().flat_map(|at| job.tables[*at].resynchronized.iter().cloned()));
     names.sort();
     names.dedup();
+    if names.is_empty() {
+        session.say("cannot repair it, as only the history has its rows; write a new target, and fill that with --replay");
+        return Ok(false);
+    }
 
     let Some(directory) = job.local_checkpoints() else {
         session.say("cannot repair from here, as the job has no local checkpoint directory; in a cluster, run:");

@@ -6,10 +6,10 @@ use tiderace_engine::sync::lock;
 
 use super::compare::{Kind, Suspect};
 use super::digest::Collector;
-use super::session::Session;
 use crate::args::LogFormat;
 use crate::output::progress::{counted, grouped};
 use crate::output::text_table::shown;
+use crate::side_job::session::Session;
 
 /// A value's text; `None` for NULL.
 type Text = Option<String>;

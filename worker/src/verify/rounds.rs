@@ -15,10 +15,10 @@ use super::job::VerifiedJob;
 use super::key_log::KeyLog;
 use super::report::{Difference, TableReport};
 use super::selection;
-use super::session::Session;
-use super::sorter::Sorter;
 use super::target::Target;
 use crate::output::progress::{counted, duration};
+use crate::side_job::session::Session;
+use crate::side_job::sorter::Sorter;
 
 /// For how many rounds a key's target must stay the same. A key that flips between two values does so by chance in one round of four,
 /// so tables that change need more.
@@ -138,7 +138,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
 
         if next != Next::Round {
             let stable_rounds = if next == Next::Report { patience.stable_rounds() } else { u64::MAX };
-            conclude(found, stable_rounds, &open, &mut reports, usize::from(session.arguments.keys))?;
+            conclude(found, stable_rounds, &open, &mut reports, usize::from(job.arguments.keys))?;
             for report in reports.iter_mut().filter(|report| next == Next::GiveUp && report.changing > 0) {
                 report.failure = Some("the job is still catching up; verify it later, or raise --wait".to_owned());
             }
@@ -155,7 +155,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         // A round that reads only some keys can't tell that the others are at rest.
         patience.has_load |= targets.iter().flatten().any(|target| target.selection.is_some());
 
-        let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
+        let count = if patience.may_end_next() { usize::from(job.arguments.keys) + SPARE_KEYS } else { 0 };
         wanted = most_stable(found, chosen.len(), count)?;
     }
 }

@@ -14,9 +14,9 @@ use tiderace_engine::functions::least_digits;
 use super::columns::Column;
 use super::compare::{Suspect, Suspects, Totals};
 use super::key_log::KeyLog;
-use super::session::Session;
 use super::tables::Table;
 use super::target::Target;
+use crate::side_job::session::Session;
 
 /// A table with more suspects is read whole.
 const TABLE_SUSPECTS_MAX: u64 = 5_000;

@@ -6,18 +6,29 @@ use arrow::datatypes::{FieldRef, SchemaRef};
 use tiderace_engine::connect::SourceRef;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::graph::{Graph, Role};
+use tiderace_engine::runtime::graph::Role;
 
 use super::columns::Store;
 use super::compare::Scope;
-use super::job::{Declaration, Planned};
 use super::report::TableReport;
-use super::sources;
+use crate::side_job::planned::{Declaration, Planned};
+use crate::side_job::{sink_nodes, sources, upstream};
 
 /// The options that name a target's server.
 const ADDRESSES: [&str; 4] = ["url", "properties.bootstrap.servers", "uri", "warehouse"];
 /// How many tables a hint lists.
 const NAMES_MAX: usize = 20;
+
+/// Where the rows come from that a target should have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Basis {
+    /// A run over the current rows of the sources.
+    Recomputed,
+    /// The state in a checkpoint.
+    Listed,
+    /// A run over the input up to a checkpoint.
+    Replayed,
+}
 
 /// A target that can be compared.
 pub(super) struct Table {
@@ -26,44 +37,37 @@ pub(super) struct Table {
     pub store: Store,
     /// The columns that the job writes.
     pub written: SchemaRef,
-    /// Otherwise its rows are listed by a checkpoint.
-    pub is_recomputed: bool,
+    pub basis: Basis,
     /// The source's column for each written column of the key that passes through, if that source can be asked for keys.
     pub origins: BTreeMap<usize, FieldRef>,
     pub scope: Scope,
-    /// The tables whose resynchronization repairs it.
+    /// The tables whose resynchronization repairs it. Empty if none does.
     pub resynchronized: Vec<String>,
 }
 
-/// The sink nodes of each table.
-pub(super) fn sink_nodes(graph: &Graph) -> BTreeMap<&str, Vec<usize>> {
-    let mut tables = BTreeMap::<_, Vec<_>>::new();
-    for (at, node) in graph.nodes.iter().enumerate().filter(|(_, node)| matches!(node.role, Role::Sink(_))) {
-        tables.entry(node.name.strip_suffix(&format!("#{at}")).unwrap_or(&node.name)).or_default().push(at);
-    }
-    tables
-}
-
-/// `nodes`, and all that they read.
-pub(super) fn upstream(graph: &Graph, nodes: &[usize]) -> BTreeSet<usize> {
-    let mut open = nodes.to_vec();
-    let mut seen = BTreeSet::new();
-    while let Some(at) = open.pop() {
-        if seen.insert(at) {
-            open.extend(graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
-        }
-    }
-    seen
-}
-
-/// The sink nodes of `table` in the plan of a checkpoint, or why that doesn't list its rows.
-pub(super) fn listed_nodes(stored: &JobPlan, nodes: Option<&Vec<usize>>, written: &SchemaRef) -> Result<Vec<usize>, String> {
+/// The sink nodes of a table in the plan of a checkpoint, or why that doesn't write the same columns.
+pub(super) fn stored_nodes<'n>(
+    stored: &JobPlan,
+    nodes: Option<&'n Vec<usize>>,
+    written: &SchemaRef,
+) -> Result<&'n [usize], String> {
     let nodes = nodes.ok_or("the job of the checkpoint does not write it")?;
     let columns = |schema: &SchemaRef| Vec::from_iter(schema.fields().iter().map(|f| (f.name().clone(), f.data_type().clone())));
     if nodes.iter().any(|at| columns(&stored.graph.nodes[*at].schema) != columns(written)) {
         return Err("the job of the checkpoint writes other columns".to_owned());
     }
-    nodes.iter().find_map(|at| stored.listing_obstacle(*at)).map_or_else(|| Ok(nodes.clone()), Err)
+    Ok(nodes)
+}
+
+/// How a checkpoint gives the rows of a table, or why it doesn't. A replay reads the whole history, so the user must name the table.
+fn basis_in(stored: &JobPlan, nodes: &[usize], is_named: bool) -> Result<Basis, String> {
+    let Some(unlisted) = nodes.iter().find_map(|at| stored.listing_obstacle(*at)) else { return Ok(Basis::Listed) };
+    let can_replay = upstream(&stored.graph, nodes).into_iter().all(|at| stored.replay_obstacle(at).is_none());
+    match (can_replay, is_named) {
+        (true, true) => Ok(Basis::Replayed),
+        (true, false) => Err(format!("{unlisted}; name the table to verify it by reading the history again")),
+        (false, _) => Err(unlisted),
+    }
 }
 
 /// The tables to compare, and those that are skipped. `stored` is the plan of the job's checkpoint. Without `names`, all are
@@ -99,7 +103,9 @@ pub(super) fn choose(
         let other = place(name, nodes).and_then(|place| writers[&place].iter().find(|other| *other != name).copied());
         let found = match other {
             Some(other) => Err(format!("`{other}` writes to the same target")),
-            None => table(planned, name, nodes, stored.as_ref().map(|(plan, sinks)| (*plan, sinks.get(name)))),
+            None => {
+                table(planned, name, !chosen.is_empty(), nodes, stored.as_ref().map(|(plan, sinks)| (*plan, sinks.get(name))))
+            }
         };
         match found {
             Ok(table) => tables.push(table),
@@ -140,6 +146,7 @@ fn find<'s>(sinks: &BTreeMap<&'s str, Vec<usize>>, name: &str) -> Result<&'s str
 fn table(
     planned: &Planned,
     name: &str,
+    is_named: bool,
     nodes: &[usize],
     stored: Option<(&JobPlan, Option<&Vec<usize>>)>,
 ) -> Result<Table, String> {
@@ -178,18 +185,19 @@ fn table(
 
     let obstacle = sources.iter().find_map(|(table, source)| sources::read_once(table, source).err());
     let obstacle = obstacle.or_else(|| nodes.iter().find_map(|at| plan.recomputation_obstacle(*at)));
+    let mut basis = Basis::Recomputed;
     if let Some(obstacle) = &obstacle {
-        let listed = stored.map(|(stored, nodes)| listed_nodes(stored, nodes, &written));
+        let listed = stored.map(|(stored, nodes)| basis_in(stored, stored_nodes(stored, nodes, &written)?, is_named));
         let reason = listed.unwrap_or_else(|| {
             let unlisted = nodes.iter().find_map(|at| plan.listing_obstacle(*at));
             Err(unlisted.unwrap_or_else(|| "there is no checkpoint to take the result from (see --checkpoint-dir)".to_owned()))
         });
-        reason.map_err(|reason| if reason == *obstacle { reason } else { format!("{obstacle}, and {reason}") })?;
+        basis = reason.map_err(|reason| if reason == *obstacle { reason } else { format!("{obstacle}, and {reason}") })?;
     }
 
     let captured = sources.iter().filter(|(table, _)| obstacle.is_none() && sources::is_capture(table));
     let mut resynchronized = Vec::from_iter(captured.map(|(table, _)| table.name.clone()));
-    resynchronized.extend(resynchronized.is_empty().then(|| name.to_owned()));
+    resynchronized.extend((resynchronized.is_empty() && basis != Basis::Replayed).then(|| name.to_owned()));
 
     let is_partial =
         sources.iter().any(|(table, source)| !source.capabilities().is_append_only && sources::starts_midstream(table));
@@ -208,14 +216,5 @@ fn table(
         origins.extend(key.filter_map(|at| Some((at, plan.column_origin(*sink, at)?))));
     }
 
-    Ok(Table {
-        name: name.to_owned(),
-        declaration: declaration.clone(),
-        store,
-        written,
-        is_recomputed: obstacle.is_none(),
-        origins,
-        scope,
-        resynchronized,
-    })
+    Ok(Table { name: name.to_owned(), declaration: declaration.clone(), store, written, basis, origins, scope, resynchronized })
 }

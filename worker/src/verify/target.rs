@@ -12,12 +12,12 @@ use tiderace_engine::ids::CoreId;
 use super::columns::{Column, Store};
 use super::compare::Scope;
 use super::digest::{Collector, Digester};
-use super::job::Declaration;
 use super::selection::{Selection, SharedKey};
-use super::session::{Session, Stall};
-use super::sources::{self, LAKE_SKIPPING, LAKE_STREAMING};
-use super::tables::Table;
+use super::tables::{Basis, Table};
 use crate::output::progress::counted;
+use crate::side_job::planned::Declaration;
+use crate::side_job::session::{Session, Stall};
+use crate::side_job::sources::{self, LAKE_SKIPPING, LAKE_STREAMING};
 
 const POLL_ROWS: usize = 8192;
 const IDLE_PAUSE: Duration = Duration::from_millis(1);
@@ -102,11 +102,13 @@ impl<'t> Target<'t> {
             self.left_out.iter().map(|name| format!("column `{name}` is not compared, as the target may change its values"));
         let extra = "extra keys are not reported, as a source starts within its log";
         let listed = "it is compared with the job's checkpoint, not with the sources";
+        let replayed = "it is compared with the history, in which rows count that the job has dropped as late";
         let keyless = "it has no key, so updates and deletes reach the target only with its next load";
         let mut notes = Vec::from_iter(columns);
         notes.extend((self.table.scope == Scope::Multiset).then(|| keyless.to_owned()));
         notes.extend((self.table.scope == Scope::ExpectedKeys).then(|| extra.to_owned()));
-        notes.extend((!self.table.is_recomputed).then(|| listed.to_owned()));
+        notes.extend((self.table.basis == Basis::Listed).then(|| listed.to_owned()));
+        notes.extend((self.table.basis == Basis::Replayed).then(|| replayed.to_owned()));
         notes
     }
 

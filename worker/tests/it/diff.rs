@@ -123,7 +123,7 @@ fn two_files_get_a_verdict_for_each_operator() {
         assert_eq!((out.exit, &report["starts"], report["flag"].is_null()), (i32::from(!starts), &starts.into(), starts));
 
         let text = diff(&old, &new, &["--cores", "1"]);
-        let is_row = |line: &str| line.starts_with("GroupAggregate") && line.contains(verdict);
+        let is_row = |line: &str| line.starts_with("the aggregation by region") && line.contains(verdict);
         assert!(text.exit == out.exit && text.rows.lines().any(is_row), "{}", text.rows);
         assert_eq!(last_line(&text) == "The job would start.", starts, "{}", text.rows);
     }
@@ -181,4 +181,68 @@ fn errors_name_the_side_that_has_them() {
     }
 
     assert!(tiderace(&["diff", "--help"]).rows.contains("<OLD> <NEW>"));
+}
+
+const VIEWS: &str = "CREATE MATERIALIZED VIEW totals AS SELECT region, sum(amount) AS total FROM orders GROUP BY region;
+    CREATE MATERIALIZED VIEW large AS SELECT id FROM orders WHERE amount > 5;
+    CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders";
+
+#[test]
+fn the_rows_that_an_edit_changes_are_counted_and_shown() {
+    let site = Site::new();
+    let old = site.job("old.sql", VIEWS);
+    let edited = VIEWS.replace("orders GROUP", "orders WHERE amount < 10 AND id < 4 GROUP").replace("> 5", "> 2");
+    let new = site.job("new.sql", &format!("{edited}; CREATE MATERIALIZED VIEW `a|b` AS SELECT id, rand() AS r FROM orders"));
+    drop(site.run(&old));
+    std::fs::write(site.path("orders/unread.csv"), "5,west,3.00,2026-01-01 12:02:00\n").unwrap();
+    let before = site.files();
+    let rows = |format| diff(&site.path("checkpoints"), &new, &["--rows", "--format", format]);
+
+    let text = rows("text");
+    for line in [
+        "totals: 0 added, 1 removed, 1 changed of 3 rows",
+        "  removed  region = NULL, total = '1.00'",
+        "  changed  region = 'north': total is '7.25', not '19.75'",
+        "large: 1 added, 0 removed, 0 changed of 2 rows",
+        "  added    id = '2'",
+        "seen: not edited",
+        "a|b: not compared, because it uses the clock or a volatile function",
+    ] {
+        assert!(text.rows.lines().any(|found| found == line), "{line}\n{}{}", text.rows, text.notes);
+    }
+
+    let report: Value = serde_json::from_str(&rows("json").rows).unwrap();
+    let totals = report["rows"].as_array().unwrap().iter().find(|result| result["name"] == "totals").unwrap();
+    assert_eq!((&totals["new_rows"], &totals["examples"][1]["new"]["total"]), (&2.into(), &"7.25".into()), "{totals:#}");
+
+    let markdown = rows("markdown").rows;
+    assert!(markdown.contains("| a\\|b | not compared") && markdown.contains("\n    added    id = '2'\n"), "{markdown}");
+    assert!(site.files() == before, "diff has changed a file");
+
+    let files = diff(&old, &new, &["--rows"]).rows;
+    assert!(files.contains("totals: not compared, because only a checkpoint tells how far to read `orders`"), "{files}");
+}
+
+#[test]
+fn a_replay_is_offered_and_is_refused_once_a_file_is_gone() {
+    let site = Site::new();
+    let old = site.job("old.sql", TOTALS);
+    let view = "CREATE MATERIALIZED VIEW most AS SELECT region, max(id) FROM orders GROUP BY region";
+    let new = site.job("new.sql", &format!("{TOTALS}; {view}"));
+    drop(site.run(&old));
+    let checkpoints = site.path("checkpoints");
+
+    let plain = diff(&checkpoints, &new, &[]);
+    assert!(plain.exit == 1 && plain.rows.contains("With --replay"), "{}", plain.rows);
+    let replayed = diff(&checkpoints, &new, &["--replay"]);
+    assert!(replayed.exit == 0 && replayed.rows.contains(" replay "), "{}{}", replayed.rows, replayed.notes);
+
+    let random = site.job("random.sql", &format!("{TOTALS}; {}", view.replace("max(id)", "max(rand())")));
+    let refused = diff(&checkpoints, &random, &["--replay"]);
+    assert!(refused.exit == 1 && refused.notes.contains("volatile"), "{}{}", refused.rows, refused.notes);
+
+    std::fs::remove_file(site.path("orders/first.csv")).unwrap();
+    for out in [diff(&checkpoints, &new, &["--replay"]), tiderace(&["run", &new, "--checkpoint-dir", &checkpoints, "--replay"])] {
+        assert!(out.exit == 1 && out.notes.contains("TR-4016"), "{}{}", out.rows, out.notes);
+    }
 }

@@ -263,6 +263,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::CheckpointsInUse, Elsewhere("worker/tests/it/workers/orders/identity.rs", "TR-4013")),
     (Code::CheckpointStoreUnavailable, Elsewhere("engine/runtime/src/checkpoint/remote/bucket.rs", "an_outage_has_its_own_code")),
     (Code::CheckpointInFuture, Elsewhere("engine/tests/it/clocks.rs", "a_time_from_a_wrong_clock_is_refused_until_it_is_reset")),
+    (Code::ReplayImpossible, Elsewhere("worker/tests/it/diff.rs", "TR-4016")),
     (Code::RunInterrupted, Elsewhere("worker/tests/it/workers/local.rs", "a_worker_that_keeps_dying_ends_the_job")),
     (Code::PeerMismatch, Elsewhere("worker/tests/it/workers/serve.rs", "a_worker_with_another_plan_is_refused")),
     (Code::BadFrame, Elsewhere("engine/tests/it/workers.rs", "Code::BadFrame")),

@@ -170,6 +170,7 @@ codes! {
     CheckpointsInUse = 4013, User, "Checkpoint directory belongs to another job";
     CheckpointStoreUnavailable = 4014, Retryable, "Checkpoint store is unavailable";
     CheckpointInFuture = 4015, User, "Checkpoint is ahead of the clock";
+    ReplayImpossible = 4016, User, "Input cannot be read again";
     // --- several workers
     RunInterrupted = 5000, Retryable, "Run interrupted by another worker";
     PeerMismatch = 5001, User, "Worker belongs to another job, build or plan";

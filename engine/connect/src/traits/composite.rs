@@ -7,6 +7,7 @@ use arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::physical_expr::PhysicalExpr;
 use serde::{Deserialize, Serialize};
 
+use crate::connect::Position;
 use crate::connect::table_options::{TABLE_OPTIONS, WATERMARK_OPTIONS, options_of, unknown_options};
 use crate::connect::{Connector, JobRun, OptionSpec, Options, SourceRef, TableSpec};
 use crate::error::{Diagnostic, Result};
@@ -74,6 +75,11 @@ pub trait Continuation {
     fn switch(&self) -> Result<bool>;
     /// The partition that a split of its readers stands for, if any.
     fn partition_of(&self, split: SplitId) -> Option<i32>;
+    /// The same source, which ends at these positions of all cores, and the offset at which each partition then ends.
+    #[doc(hidden)]
+    fn ending_at(&self, _positions: &[Position]) -> Result<(SourceRef, BTreeMap<i32, i64>)> {
+        Err(crate::connect::replay::gone("its connector has no way to end at a checkpoint"))
+    }
 }
 
 /// The connector of the nested source that `key` belongs to, and the key without its prefix. `get` looks up an option.

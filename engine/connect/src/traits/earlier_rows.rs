@@ -8,11 +8,12 @@ use tiderace_base::sync::lock;
 use twox_hash::XxHash3_64;
 
 use crate::connect::JobRun;
+use crate::error::Result;
 
-/// The one job that has written a target since that was empty. Both numbers fit a signed integer.
+/// The one job that is known to write a target. Both numbers fit a signed integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SoleWriter {
-    /// See [`JobRun::with_query_hash`].
+    /// See [`JobRun::with_query_hash`]. 0 unless the job has filled the target from empty.
     query: u64,
     job: u64,
 }
@@ -32,6 +33,48 @@ impl SoleWriter {
     pub fn numbers(self) -> [u64; 2] {
         [self.query, self.job]
     }
+}
+
+/// Whose rows a target has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// It has none, or only this job has written it.
+    ThisJob,
+    /// Another job has written it.
+    Shared,
+    /// It has rows, but no record.
+    Unknown,
+}
+
+impl Owner {
+    /// Asks the target of `sink`, and warns if an edit must leave its rows alone.
+    pub fn ask(target: &dyn OwnedTarget, sink: &str, job: &str) -> Self {
+        let owner = target.owner(job).unwrap_or_else(|error| {
+            tracing::warn!(sink, "cannot tell whether other jobs write to the target ({}: {})", error.code, error.code.title());
+            Self::Unknown
+        });
+        if owner == Self::Shared {
+            tracing::warn!(sink, "another job has written to the target, so only a resync replaces its earlier rows");
+        }
+        owner
+    }
+
+    /// The owner, as `job` sees it.
+    #[must_use]
+    pub fn of(has_rows: bool, writer: Option<SoleWriter>, job: &str) -> Self {
+        match writer {
+            _ if !has_rows => Self::ThisJob,
+            Some(writer) if writer.job == hash_of(job) => Self::ThisJob,
+            Some(_) => Self::Shared,
+            None => Self::Unknown,
+        }
+    }
+}
+
+/// A sink whose target keeps a [`SoleWriter`].
+pub trait OwnedTarget {
+    /// Asks the target once, before a run of `job`. Changes nothing.
+    fn owner(&self, job: &str) -> Result<Owner>;
 }
 
 fn hash_of(job: &str) -> u64 {
@@ -74,35 +117,43 @@ pub struct FoundTarget<'a> {
 
 impl FoundTarget<'_> {
     /// Decides what becomes of the earlier rows. Returns the record to store, if that has changed. Only for worker 0.
-    #[must_use]
     pub fn review(self, run: &JobRun) -> Option<SoleWriter> {
-        let Self { sink, target, is_filled, writer } = self;
-        let history = run.write_history().filter(|_| run.has_updates());
-        let own =
-            history.zip(run.query_hash()).map(|(history, query)| SoleWriter { query: query >> 1, job: hash_of(history.job()) });
+        let Self { is_filled, writer, .. } = self;
+        let history = run.write_history();
+        let query = run.query_hash().filter(|_| run.has_updates()).map(|hash| hash >> 1);
         let is_first_start = run.checkpoints.as_ref().is_none_or(|checkpoints| checkpoints.version == 0);
-        let is_own = history.zip(writer).is_some_and(|(history, writer)| history.jobs().any(|job| hash_of(job) == writer.job));
-        let is_successor = is_first_start && own.zip(writer).is_some_and(|(own, writer)| own.query == writer.query);
+        let is_own = |writer: SoleWriter| history.is_some_and(|history| history.jobs().any(|job| hash_of(job) == writer.job));
+        let is_successor = is_first_start && writer.is_some_and(|writer| Some(writer.query) == query);
 
-        if is_filled && is_successor {
-            tracing::warn!(sink, "{target} has the rows of an earlier job with the same query and sources; they are replaced");
-            lock(&run.earlier_rows().replaced).insert(sink.to_owned());
-        } else if is_filled {
-            tracing::warn!(
-                sink,
-                hint = "if they are from an earlier copy of the same database table, and nothing else writes to the job's targets, \
-                        start it with --set resync=1 to replace them",
-                "{target} already has rows; keys that this job does not write stay in it"
-            );
-            lock(&run.earlier_rows().kept).extend(run.has_updates().then(|| target.to_owned()));
+        if is_filled {
+            self.report_rows(run, is_successor);
         }
 
-        let is_alone = !is_filled && (is_own || is_first_start && writer.is_none());
-        let new = match (run.is_resync() || is_successor || is_alone, own) {
-            (true, Some(own)) => Some(own),
-            (true, None) if is_own => writer,
-            _ => writer.map(|_| SoleWriter::NONE),
+        let of_job =
+            |query: Option<u64>| history.map(|history| SoleWriter { query: query.unwrap_or(0), job: hash_of(history.job()) });
+        let new = match writer {
+            _ if run.is_resync() || is_successor => of_job(query),
+            None => of_job(query.filter(|_| is_first_start && !is_filled)),
+            Some(old) if is_own(old) => of_job(query.or(Some(old.query)).filter(|_| old.query != 0 && !is_filled)),
+            Some(_) => None,
         };
-        new.filter(|_| new != writer)
+        new.or(writer.map(|_| SoleWriter::NONE)).filter(|new| Some(*new) != writer)
+    }
+
+    fn report_rows(self, run: &JobRun, replaces_them: bool) {
+        let Self { sink, target, .. } = self;
+        if replaces_them {
+            tracing::warn!(sink, "{target} has the rows of an earlier job with the same query and sources; they are replaced");
+            lock(&run.earlier_rows().replaced).insert(sink.to_owned());
+            return;
+        }
+
+        tracing::warn!(
+            sink,
+            hint = "if they are from an earlier copy of the same database table, and nothing else writes to the job's targets, \
+                    start it with --set resync=1 to replace them",
+            "{target} already has rows; keys that this job does not write stay in it"
+        );
+        lock(&run.earlier_rows().kept).extend(run.has_updates().then(|| target.to_owned()));
     }
 }

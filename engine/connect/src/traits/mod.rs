@@ -25,6 +25,8 @@ pub mod offline;
 #[doc(hidden)]
 pub mod reload;
 #[doc(hidden)]
+pub mod replay;
+#[doc(hidden)]
 pub mod row_times;
 pub mod run;
 pub mod sink;

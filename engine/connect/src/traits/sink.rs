@@ -7,6 +7,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
+use crate::connect::earlier_rows::OwnedTarget;
 use crate::connect::offline::OfflineOutbox;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, RowKind, RunCheckpoints, Sink};
 use crate::error::{Diagnostic, Result};
@@ -126,6 +127,9 @@ pub struct SinkCapabilities<'a> {
     pub two_phase_commit: Option<&'a dyn TwoPhaseCommit>,
     /// It knows the output of earlier runs.
     pub commit_recovery: Option<&'a dyn CommitRecovery>,
+    /// It can tell whether other jobs write to its target.
+    #[doc(hidden)]
+    pub owned_target: Option<&'a dyn OwnedTarget>,
     /// Whether a restarted job may run without it while its target is down. [`PlannedSink::begin`] and [`PlannedSink::end`] are
     /// then called repeatedly, and [`TwoPhaseCommit::remove_uncommitted`] must spare what other workers have yet to publish.
     #[doc(hidden)]

@@ -15,6 +15,7 @@ use crate::batch::Weights;
 use crate::connect::composite::Continuation;
 use crate::connect::copy::CopiedTable;
 use crate::connect::log_progress::LogProgress;
+use crate::connect::replay::Replayable;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, ScanHints, Slot, Source, lookup};
 use crate::error::{Diagnostic, Result};
 use crate::format::filter::RowFilter;
@@ -122,6 +123,12 @@ pub struct SourceCapabilities<'a> {
     /// It can tell its server from others that have the same address.
     #[doc(hidden)]
     pub server: Option<&'a dyn IdentifiedServer>,
+    /// It can deliver again what a job has read.
+    #[doc(hidden)]
+    pub replayable: Option<&'a dyn Replayable>,
+    /// Its watermark never exceeds this time, not even at its end. µs since 1970.
+    #[doc(hidden)]
+    pub watermark_max_us: Option<i64>,
 }
 
 /// The server of a source that [begins with a snapshot](SourceCapabilities::begins_with_snapshot).

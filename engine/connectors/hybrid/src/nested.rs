@@ -11,7 +11,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::switch::{OFFSET_METADATA, Side, Switch};
 
 /// A planned nested source.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Nested {
     pub source: SourceRef,
     pub connector: &'static str,

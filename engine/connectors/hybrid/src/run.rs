@@ -16,7 +16,7 @@ use crate::progress::Progress;
 use crate::switch::{Boundary, Side, Switch};
 
 /// A planned hybrid table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Table {
     pub name: String,
     pub schema: SchemaRef,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use arrow::datatypes::SchemaRef;
 
 use crate::barriers::{Barriers, Report};
+use crate::connect::replay::{Replayable, gone};
 use crate::connect::{
     AnySource, CheckpointListener, ConnectorStatus, CoreInit, JobRun, KnownInput, LinkedSource, PeerMessages, PlannedSource,
     Position, Resumable, SourceCapabilities, SourceReader, SourceRef,
@@ -70,6 +71,7 @@ impl PlannedSource for HybridSource {
         capabilities.peer_messages = Some(self);
         capabilities.known_input = Some(self);
         capabilities.linked = Some(self);
+        capabilities.replayable = Some(self);
     }
 
     fn notes(&self) -> Vec<String> {
@@ -166,6 +168,22 @@ impl Resumable for HybridSource {
         let (phase, positions) = unpack(positions)?;
         let nested = self.nested_of(&phase);
         nested.qualified(nested.source.capabilities().require_resumable()?.check_positions(&positions, is_new_job))
+    }
+}
+
+/// It finds a new boundary, as the history may have taken over records that the topic has lost since.
+impl Replayable for HybridSource {
+    fn until(&self, positions: &[Position]) -> Result<SourceRef> {
+        let (phase, positions) = unpack(positions)?;
+        if !phase.is_live() {
+            return Err(gone("the job has yet to reach the topic").hint("make the edit once the job has read the history"));
+        }
+
+        let mut table = Table::clone(&self.table);
+        let (live, ends) = table.ask_live(|live| live.ending_at(&positions))?;
+        table.live.source = live;
+        table.switch.ends = Some(ends);
+        Ok(Arc::new(Self::new(table)))
     }
 }
 

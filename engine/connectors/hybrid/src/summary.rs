@@ -118,7 +118,8 @@ impl Summary {
 
         let (point, watermark_us) = match switch.rule {
             Rule::Offsets(_) => {
-                let next = self.partitions.iter().map(|(partition, span)| (*partition, span.last + 1));
+                let end = |partition| switch.ends.as_ref().map_or(i64::MAX, |ends| ends.get(partition).copied().unwrap_or(0));
+                let next = self.partitions.iter().map(|(partition, span)| (*partition, end(partition).min(span.last + 1)));
                 // The watermark of a job that has read the same rows from the topic.
                 (SwitchPoint::Offsets(next.collect()), self.partitions.values().map(|span| span.watermark_us).min().flatten())
             }

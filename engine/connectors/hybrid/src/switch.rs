@@ -39,7 +39,7 @@ pub struct Boundary {
     pub coverage: Option<Coverage>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Rule {
     /// The columns of the partition and of the offset.
     Offsets([FieldRef; 2]),
@@ -47,12 +47,14 @@ pub enum Rule {
     Time(i64),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Switch {
     pub rule: Rule,
     /// Always set for [`Rule::Time`].
     pub time: Option<TimeExprs>,
     pub ignores_gaps: bool,
+    /// In a replay, the offset at which each partition ends. The history may have grown beyond that.
+    pub ends: Option<BTreeMap<i32, i64>>,
 }
 
 impl Switch {
@@ -75,7 +77,8 @@ impl Switch {
                 ));
             }
         };
-        Ok(Self { rule, time: declaration.time.clone(), ignores_gaps: options.choice(ON_GAP, GAP_POLICIES)? == Some("ignore") })
+        let ignores_gaps = options.choice(ON_GAP, GAP_POLICIES)? == Some("ignore");
+        Ok(Self { rule, time: declaration.time.clone(), ignores_gaps, ends: None })
     }
 
     pub fn offset_columns(&self) -> &[FieldRef] {

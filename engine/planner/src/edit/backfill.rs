@@ -15,7 +15,7 @@ use crate::stream::op::StreamOp;
 use crate::tree::Walk;
 
 /// The most steps that are followed back from a sink. Unions of shared streams can have exponentially many paths.
-const PATH_STEPS_MAX: usize = 4096;
+pub(super) const PATH_STEPS_MAX: usize = 4096;
 
 /// Where the rows of a flow are that were sent before the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,13 +34,20 @@ pub(super) fn expressions(chain: &FusedChain) -> impl Iterator<Item = &Physical>
     })
 }
 
-fn is_repeatable(chain: &FusedChain) -> bool {
+pub(super) fn is_repeatable(chain: &FusedChain) -> bool {
     !chain.uses_time() && !expressions(chain).any(|expr| expr.exists(|part| Ok(part.is_volatile_node())).unwrap_or(true))
 }
 
 impl Comparison<'_> {
     pub(super) fn history(&self, flow: &Flow) -> History {
-        let is_kept = |origin: &&usize| self.decisions[*origin].from.is_some() && !self.new.never_has_rows(**origin);
+        match self.history_in_origins(flow) {
+            History::Gone if self.listers_of(flow).is_some() => History::Stored,
+            history => history,
+        }
+    }
+
+    fn history_in_origins(&self, flow: &Flow) -> History {
+        let is_kept = |origin: &&usize| self.decisions[*origin].has_state() && !self.new.never_has_rows(**origin);
         let mut kept = flow.origins.iter().filter(is_kept).peekable();
         if flow.origins.iter().any(|origin| self.decisions[origin].skips_earlier_rows) {
             History::Gone
@@ -56,14 +63,21 @@ impl Comparison<'_> {
     /// Gives an input of `node` the current rows of its origins.
     pub(super) fn insert(&mut self, node: usize, input: usize) {
         let reader = self.new.node(node);
+        let flow = &self.new.entry(node).descriptor.inputs[input];
+        let listers = self.listers_of(flow).filter(|_| self.history_in_origins(flow) == History::Gone);
+        let insertion = |node, input| match listers.clone() {
+            Some(listers) => Backfill::Listed { node, input, listers },
+            None => Backfill::Insert { node, input },
+        };
+
         if !matches!(&reader.op, StreamOp::GroupAggregate(group) | StreamOp::Distinct(group) if group.is_second_phase) {
-            return self.backfills.push(Backfill::Insert { node, input });
+            return self.backfills.push(insertion(node, input));
         }
 
         for phase in reader.inputs.iter().map(|edge| edge.from.0 as usize) {
             let before = self.new.node(phase).inputs[0].from.0 as usize;
             let node = if matches!(self.new.node(before).op, StreamOp::LocalDistinct { .. }) { before } else { phase };
-            self.backfills.push(Backfill::Insert { node, input: 0 });
+            self.backfills.push(insertion(node, 0));
         }
     }
 
@@ -141,7 +155,7 @@ impl Comparison<'_> {
     }
 
     /// How the rows of a new sink node are spread over the cores. A retraction must meet the row that replaces it.
-    fn route(&self, sink: &Entry) -> Option<Route> {
+    pub(super) fn route(&self, sink: &Entry) -> Option<Route> {
         let route = &self.new.node(sink.node).inputs[0].route;
         let input = &sink.descriptor.inputs[0];
         if *route != Route::Local {

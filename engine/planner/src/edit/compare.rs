@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::descriptor::Class;
 use super::outline::{Entry, Ids, Outline};
+use super::owners::Owners;
 use super::pairing::{Partner, pair};
+use super::remedies::Remedies;
+use super::replay::Replay;
 use super::resync::{self, Resync};
 use super::{OperatorVerdict, Verdict, limits, targets};
 use crate::error::Result;
@@ -35,6 +38,8 @@ pub(super) struct Decision {
     pub is_filtered: bool,
     /// Whether it starts empty and needs no earlier rows itself, although its readers may.
     pub skips_earlier_rows: bool,
+    /// For a sink: whether the verdict is only for want of its earlier rows.
+    pub lacks_rows: bool,
 }
 
 impl Decision {
@@ -48,6 +53,7 @@ impl Decision {
             replays: false,
             is_filtered: false,
             skips_earlier_rows: false,
+            lacks_rows: false,
         }
     }
 
@@ -63,6 +69,15 @@ impl Decision {
         Self { hint: Some(hint), ..Self::empty(Verdict::Refuse, reason) }
     }
 
+    pub(super) fn lacking_rows(self) -> Self {
+        Self { lacks_rows: true, ..self }
+    }
+
+    /// Whether it has state when the job starts.
+    pub(super) fn has_state(&self) -> bool {
+        self.from.is_some() || self.verdict == Verdict::Replay
+    }
+
     /// Adds a finding. The more severe verdict wins.
     pub(super) fn add(&mut self, verdict: Verdict, reason: &str) {
         self.reason = if self.verdict == Verdict::Keep { reason.to_owned() } else { format!("{}; {reason}", self.reason) };
@@ -73,6 +88,7 @@ impl Decision {
 }
 
 /// The result of a comparison.
+#[derive(Default)]
 pub(super) struct Outcome {
     pub verdicts: Vec<OperatorVerdict>,
     pub origins: Vec<Origin>,
@@ -90,6 +106,16 @@ pub(super) struct Outcome {
     pub former_targets: Vec<String>,
     /// See [`Resync::replaced_tables`].
     pub replaced: Vec<String>,
+    /// The nodes that would get a better verdict if they had their earlier rows.
+    pub lacking: BTreeSet<usize>,
+    /// Those of them that a new snapshot could fill.
+    pub reloadable: BTreeSet<usize>,
+    /// The replay that would fill them.
+    pub replay: Replay,
+    /// See [`RestorePlan::can_replay`](super::RestorePlan::can_replay).
+    pub can_replay: bool,
+    /// The nodes of the side job, if there is one.
+    pub side_nodes: BTreeSet<usize>,
 }
 
 /// What is known about the checkpoint.
@@ -110,6 +136,9 @@ pub(super) struct Stored {
     pub requested: Vec<ResyncRequest>,
     /// The tables whose rows came from a table of a copied database that is gone.
     pub ended: BTreeSet<String>,
+    /// See [`RestoreOptions::replays`](super::RestoreOptions::replays).
+    pub replays: bool,
+    pub owners: Owners,
 }
 
 impl Stored {
@@ -125,15 +154,17 @@ pub(super) struct Comparison<'a> {
     pub old: &'a Outline<'a>,
     pub new: &'a Outline<'a>,
     pub stored: &'a Stored,
+    pub remedies: &'a Remedies,
     pub resync: Resync,
+    pub side_nodes: BTreeSet<usize>,
     pub decisions: BTreeMap<usize, Decision>,
     pub origins: Vec<Origin>,
     pub backfills: Vec<Backfill>,
     pub padded: BTreeMap<usize, BTreeSet<usize>>,
-    limit_conflicts: BTreeMap<usize, String>,
+    pub limit_conflicts: BTreeMap<usize, String>,
 }
 
-pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Result<Outcome> {
+pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored, remedies: &Remedies) -> Result<Outcome> {
     let (new, partners) = pair(job, old);
     let origins = vec![Origin::Empty; job.stream.nodes.len()];
     let may_have_skipped = stored.may_have_skipped || limits::skips_rows(old.job);
@@ -141,7 +172,9 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Resu
         old,
         new: &new,
         stored,
-        resync: stored.resync(&new)?,
+        remedies,
+        resync: stored.resync(&new)?.with(&new, &remedies.reloaded)?,
+        side_nodes: BTreeSet::new(),
         decisions: BTreeMap::new(),
         origins,
         backfills: Vec::new(),
@@ -184,8 +217,12 @@ impl Comparison<'_> {
         }
 
         let has_results = !matches!(self.new.node(entry.node).op, StreamOp::DeltaJoin(_));
+        let only_appends = entry.descriptor.class == Class::Sink && !entry.descriptor.inputs[0].retracts;
         let passed_on = |input: &Decision| match input.verdict {
+            // A replay reads all rows with the table's new options.
+            Verdict::Forward if decision.verdict == Verdict::Replay => Verdict::Keep,
             Verdict::Forward | Verdict::Partial | Verdict::Refuse => input.verdict,
+            Verdict::Replay if only_appends && decision.from.is_some() => Verdict::Forward,
             _ if input.is_filtered && has_results && decision.from.is_some() && !decision.replays => Verdict::Forward,
             _ => Verdict::Keep,
         };
@@ -193,11 +230,11 @@ impl Comparison<'_> {
         let worst =
             self.inputs_of(entry).map(|(node, input)| (passed_on(input), node)).max_by_key(|(verdict, _)| verdict.severity());
         if let Some((verdict, node)) = worst.filter(|(verdict, _)| verdict.severity() > decision.verdict.severity()) {
-            let name = &self.new.node(node).name;
+            let input = self.new.subject(self.new.entry(node));
             let reason = match verdict {
-                Verdict::Refuse => format!("its input `{name}` is refused"),
-                Verdict::Partial => format!("its input `{name}` is incomplete"),
-                _ => format!("earlier rows of its input `{name}` follow the old SQL"),
+                Verdict::Refuse => format!("it reads {input}, which is refused"),
+                Verdict::Partial => format!("it reads {input}, which is incomplete"),
+                _ => format!("earlier rows of {input} follow the old SQL"),
             };
 
             if verdict == Verdict::Refuse {
@@ -259,7 +296,7 @@ impl Comparison<'_> {
 
         let mut is_backfilled = vec![false; plan.nodes.len()];
         for backfill in &self.backfills {
-            if let Backfill::Insert { node, input } = *backfill {
+            if let Backfill::Insert { node, input } | Backfill::Listed { node, input, .. } = *backfill {
                 is_backfilled[plan.nodes[node].inputs[input].from.0 as usize] = true;
             }
         }
@@ -337,6 +374,7 @@ impl Comparison<'_> {
                 Class::Values => continue,
                 _ if matches!(self.old.node(old.node).op, StreamOp::DeltaJoin(_)) => continue,
                 _ if derivable.contains(&old.node) && is_replaced(old) => continue,
+                _ if self.new.entries().any(|new| self.remedies.replay.contains(new.node) && new.shares_output(old)) => continue,
                 _ => Decision::empty(Verdict::Dropped, "it is in the old plan, and no new operator has its kind, input and key"),
             };
             verdicts.push(OperatorVerdict { statement: None, ..verdict(self.old, old, &old.id, &decision) });
@@ -367,11 +405,22 @@ impl Comparison<'_> {
         verdicts.extend(dropped);
         self.forget_withheld_rows();
 
+        let lacking = self.lacking();
+        let reloadable = lacking.iter().copied().filter(|node| self.can_reload(*node)).collect();
+        let is_replayed_sink = |entry: &&Entry| entry.descriptor.class == Class::Sink && self.side_nodes.contains(&entry.node);
+        let mut replaced = BTreeSet::from_iter(self.resync.replaced_tables(self.new));
+        replaced.extend(self.new.entries().filter(is_replayed_sink).filter_map(|sink| sink.descriptor.table.clone()));
+
         // A row must be gone before its replacement arrives.
-        self.backfills.sort_by_key(|backfill| matches!(backfill, Backfill::Insert { .. }));
+        self.backfills.sort_by_key(|backfill| matches!(backfill, Backfill::Insert { .. } | Backfill::Listed { .. }));
         Outcome {
             verdicts,
-            replaced: self.resync.replaced_tables(self.new),
+            replaced: replaced.into_iter().collect(),
+            replay: self.replay_for(&lacking),
+            lacking,
+            reloadable,
+            can_replay: false,
+            side_nodes: self.side_nodes,
             origins: self.origins,
             backfills: self.backfills,
             ids,
@@ -389,6 +438,8 @@ fn verdict(outline: &Outline<'_>, entry: &Entry, id: &str, decision: &Decision) 
     OperatorVerdict {
         id: id.to_owned(),
         name: node.name.clone(),
+        subject: outline.subject(entry),
+        node: entry.node,
         statement: node.text.statement,
         verdict: decision.verdict,
         reason: decision.reason.clone(),
@@ -409,14 +460,11 @@ impl Outcome {
         Self {
             verdicts: entries().map(|entry| verdict(outline, entry, &entry.id, &decision(entry))).collect(),
             origins: (0..outline.job.stream.nodes.len()).map(|at| stored.map_or(Origin::Empty, |_| Origin::Kept(at))).collect(),
-            backfills: Vec::new(),
             ids: entries().map(|entry| (entry.node, entry.id.clone())).collect(),
             incomplete: stored.map(|stored| stored.incomplete.clone()).unwrap_or_default(),
-            padded: BTreeMap::new(),
-            removes_sinks: false,
-            replaced: Vec::new(),
             may_have_skipped: stored.is_some_and(|stored| stored.may_have_skipped),
             former_targets: stored.map(|stored| stored.former_targets.clone()).unwrap_or_default(),
+            ..Self::default()
         }
     }
 

@@ -148,7 +148,11 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         return Described::Step(Flow::side_output(what, schema));
     }
 
-    let inputs: Vec<Flow> = inputs.iter().map(|edge| flows[edge.from.0 as usize].clone()).collect();
+    let inputs: Vec<Flow> = inputs
+        .iter()
+        .enumerate()
+        .map(|(input, edge)| Flow { reader: Some((at, input)), ..flows[edge.from.0 as usize].clone() })
+        .collect();
     let first = inputs.first().cloned().unwrap_or_default();
 
     let mut it = Descriptor { kind: op.kind(), keys: vec![Vec::new(); inputs.len()], inputs, ..Descriptor::default() };

@@ -27,6 +27,8 @@ pub(super) struct Flow {
     pub is_transient: bool,
     /// How many steps have multiplied the rows. It tells the columns of two equal steps apart.
     pub expansions: usize,
+    /// For the input of a descriptor, its node and the number of the edge.
+    pub reader: Option<(usize, usize)>,
 }
 
 impl Flow {
@@ -125,6 +127,7 @@ impl Flow {
             retracts: branches.iter().any(|branch| branch.retracts),
             is_transient: branches.iter().any(|branch| branch.is_transient),
             expansions: branches.iter().map(|branch| branch.expansions).max().unwrap_or(0),
+            reader: None,
         }
     }
 

@@ -14,18 +14,23 @@ mod descriptor;
 mod flow;
 mod join_orders;
 mod limits;
+mod listers;
 mod moved_conditions;
 mod operators;
 mod outline;
+mod owners;
 mod pairing;
 mod query_hashes;
 mod record;
 mod redact;
+mod remedies;
+mod replay;
 mod restore;
 mod resync;
 mod search;
 mod sinks;
 mod sources;
+mod subject;
 mod targets;
 mod term;
 mod uses;
@@ -40,6 +45,7 @@ use crate::settings::resync::ResyncRequest;
 
 /// How many operators an error names.
 const NAMED_MAX: usize = 5;
+const REPLAY: &str = "pass --replay to fill it by reading the history again";
 
 /// The job that wrote a checkpoint, or the old side of a [`Planner::diff`].
 #[derive(Clone)]
@@ -77,6 +83,8 @@ pub struct RestoreOptions {
     pub resync: Vec<ResyncRequest>,
     /// Whether to ask the databases that the job copies for their tables, which is I/O. Otherwise it keeps the checkpoint's.
     pub lists_tables: bool,
+    /// Whether operators that lack their earlier rows are filled by reading the sources again.
+    pub replays: bool,
 }
 
 /// What happens to the state of a source, an operator or a sink.
@@ -99,6 +107,8 @@ pub enum Verdict {
     Dropped,
     /// The job cannot resume.
     Refuse,
+    /// It is computed again from the history of the sources.
+    Replay,
 }
 
 impl Verdict {
@@ -108,7 +118,7 @@ impl Verdict {
             Self::Keep => 0,
             Self::Convert => 1,
             Self::New => 2,
-            Self::Rebuild => 3,
+            Self::Rebuild | Self::Replay => 3,
             Self::Forward => 4,
             Self::Partial | Self::Dropped => 5,
             Self::Refuse => 6,
@@ -127,6 +137,7 @@ impl fmt::Display for Verdict {
             Self::New => "new",
             Self::Dropped => "dropped",
             Self::Refuse => "refuse",
+            Self::Replay => "replay",
         })
     }
 }
@@ -139,6 +150,11 @@ pub struct OperatorVerdict {
     pub id: String,
     /// Its name in EXPLAIN; in that of the old job if it is dropped.
     pub name: String,
+    /// What it is in the SQL, such as "the aggregation by shop in `totals`".
+    pub subject: String,
+    /// Its index in the plan that has this name.
+    #[doc(hidden)]
+    pub node: usize,
     /// Its statement in the new SQL.
     pub statement: Option<Span>,
     /// What happens to its state.
@@ -160,6 +176,8 @@ pub struct RestorePlan {
     pub verdicts: Vec<OperatorVerdict>,
     /// How the tables of copied databases have changed since the checkpoint.
     pub changes: Vec<String>,
+    /// Whether [`RestoreOptions::replays`] would give earlier rows that this plan lacks, and lose no state.
+    pub can_replay: bool,
     migration: Migration,
     removes_sinks: bool,
 }
@@ -171,9 +189,8 @@ impl RestorePlan {
         let refused: Vec<&OperatorVerdict> = own().filter(|one| one.verdict == Verdict::Refuse).collect();
         if let Some(first) = refused.first() {
             let message = format!("the checkpoint does not fit the edited job: {}", list(&refused));
-            return Err(Diagnostic::new(Code::CheckpointMismatch, message)
-                .at(first.statement)
-                .hint(first.hint.as_deref().unwrap_or(compare::SECOND_JOB)));
+            let hint = if self.can_replay { REPLAY } else { first.hint.as_deref().unwrap_or(compare::SECOND_JOB) };
+            return Err(Diagnostic::new(Code::CheckpointMismatch, message).at(first.statement).hint(hint));
         }
 
         let is_allowed = |one: &OperatorVerdict| {
@@ -189,7 +206,7 @@ impl RestorePlan {
         let message = format!("the edited job would lose state of its checkpoint, or give incomplete results: {}", list(&denied));
         Err(Diagnostic::new(Code::CheckpointMismatch, message).at(first.statement).hint(format!(
             "{}. To accept the loss instead, pass --allow-dropped-state={}",
-            compare::SECOND_JOB,
+            if self.can_replay { REPLAY } else { compare::SECOND_JOB },
             ids.join(",")
         )))
     }
@@ -205,6 +222,13 @@ impl RestorePlan {
     pub fn into_parts(self) -> (JobPlan, Migration) {
         (self.plan, self.migration)
     }
+
+    /// The runtime's part of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn migration(&self) -> &Migration {
+        &self.migration
+    }
 }
 
 impl fmt::Debug for RestorePlan {
@@ -214,7 +238,7 @@ impl fmt::Debug for RestorePlan {
 }
 
 fn list(verdicts: &[&OperatorVerdict]) -> String {
-    let mut parts: Vec<String> = verdicts.iter().take(NAMED_MAX).map(|one| format!("`{}`: {}", one.name, one.reason)).collect();
+    let mut parts: Vec<String> = verdicts.iter().take(NAMED_MAX).map(|one| format!("{}: {}", one.subject, one.reason)).collect();
     parts.extend((verdicts.len() > NAMED_MAX).then(|| format!("and {} more", verdicts.len() - NAMED_MAX)));
     parts.join("; ")
 }

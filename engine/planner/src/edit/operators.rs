@@ -57,6 +57,10 @@ fn is_identity(map: &ColumnMap) -> bool {
 
 impl Comparison<'_> {
     pub(super) fn operator(&mut self, entry: &Entry, partner: Option<Partner>) -> Decision {
+        if self.remedies.replay.contains(entry.node) {
+            return self.replayed(entry);
+        }
+
         let is_resynced = self.resync.contains(entry.node);
         if let StreamOp::DeltaJoin(op) = &self.new.node(entry.node).op {
             return self.delta_join(entry, op, partner.filter(|_| !is_resynced));
@@ -184,6 +188,11 @@ impl Comparison<'_> {
             }
         }
 
+        let is_inexact = matches!(decision.verdict, Verdict::Forward | Verdict::Partial) && !new_node.has_ttl();
+        if is_inexact && self.remedies.uses_listers && may_rebuild() {
+            return Err("a filter or an expression before it has changed".into());
+        }
+
         if decision.is_filtered && decision.verdict == Verdict::Keep {
             decision.add(Verdict::Convert, "stored rows that fail the new filter are removed");
         }
@@ -227,7 +236,7 @@ impl Comparison<'_> {
         }
 
         match self.restarted_origin(is) {
-            Some(origin) => Err(format!("the rows of its input `{}` change", self.new.node(origin).name)),
+            Some(origin) => Err(format!("the rows of {} change", self.new.subject(self.new.entry(origin)))),
             None => Ok(()),
         }
     }

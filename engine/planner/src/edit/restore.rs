@@ -7,6 +7,7 @@ use super::databases::follow_tables;
 use super::descriptor::Class;
 use super::operators::distinct_parts;
 use super::outline::Outline;
+use super::owners::Owners;
 use super::record::JobRecord;
 use super::resync::{self, Resync};
 use super::search::{Candidate, Search};
@@ -18,6 +19,7 @@ use crate::job::planner::{Inherited, Planner};
 use crate::runtime::restore::{Migration, Origin, StoredCheckpoint};
 use crate::settings::resync::ResyncRequest;
 use crate::settings::version::PlanRule;
+use crate::stream::op::StreamOp;
 use crate::stream::plan::StreamNode;
 
 /// The plan that wrote a checkpoint.
@@ -104,6 +106,8 @@ impl Planner {
             unpublished: unpublished(checkpoint).into_iter().filter(|sink| !found.discarded.contains(sink)).collect(),
             ended: found.ended.clone(),
             requested: options.resync.clone(),
+            replays: options.replays,
+            owners: Owners::new(options.lists_tables.then(|| checkpoint.job())),
             ..Stored::default()
         };
 
@@ -131,8 +135,14 @@ impl Planner {
 
     /// The verdicts that `sql` would get on a checkpoint of `old`.
     pub fn diff(&self, sql: &str, old: &PreviousJob) -> Result<RestorePlan, Diagnostics> {
+        self.diff_with(sql, old, &RestoreOptions::default())
+    }
+
+    /// Like [`Self::diff`], for a start with these options.
+    #[doc(hidden)]
+    pub fn diff_with(&self, sql: &str, old: &PreviousJob, options: &RestoreOptions) -> Result<RestorePlan, Diagnostics> {
         let job = old.planner.plan(&old.sql)?;
-        let facts = Stored { resynced: job.resync_requests().clone(), ..Stored::default() };
+        let facts = Stored { resynced: job.resync_requests().clone(), replays: options.replays, ..Stored::default() };
         self.edit(sql, self.plan(sql), OldJob { job, ids: BTreeMap::new() }, &facts)
     }
 
@@ -293,8 +303,13 @@ impl Planner {
         let mut migration = Migration::new(record.encode()?, outcome.origins);
         migration.backfills = outcome.backfills;
         migration.replaced = outcome.replaced;
+        let is_table = |node: &usize| matches!(plan.stream.nodes[*node].op, StreamOp::Source(_));
+        migration.side_sources = outcome.side_nodes.iter().copied().filter(is_table).collect();
+        migration.side_nodes = outcome.side_nodes;
         migration.old = old.map(|old| old.graph);
-        Ok(RestorePlan { plan, verdicts: outcome.verdicts, migration, removes_sinks: outcome.removes_sinks, changes: Vec::new() })
+
+        let Outcome { verdicts, removes_sinks, can_replay, .. } = outcome;
+        Ok(RestorePlan { plan, verdicts, migration, removes_sinks, can_replay, changes: Vec::new() })
     }
 }
 
@@ -302,7 +317,8 @@ impl RestorePlan {
     /// A job that has read all its input would accept an edit, and then end without any result of it.
     fn refuse_edits_without_input(&mut self) {
         let is_new_source = |(node, origin): (&StreamNode, &Origin)| node.inputs.is_empty() && matches!(origin, Origin::Empty);
-        if !self.migration.backfills.is_empty() || self.plan.stream.nodes.iter().zip(&self.migration.nodes).any(is_new_source) {
+        let has_old_rows = !self.migration.backfills.is_empty() || self.migration.replays();
+        if has_old_rows || self.plan.stream.nodes.iter().zip(&self.migration.nodes).any(is_new_source) {
             return;
         }
 

@@ -36,7 +36,22 @@ impl Resync {
         for request in requests {
             nodes.extend(named(outline, request)?);
         }
+        Self::of(outline, nodes, with_state)
+    }
 
+    /// The same nodes, with all that `more` need.
+    pub(super) fn with(self, outline: &Outline<'_>, more: &BTreeSet<usize>) -> Result<Self> {
+        if more.is_empty() { Ok(self) } else { Self::of(outline, &self.0 | more, true) }
+    }
+
+    /// The nodes that start again if `node` gets all its rows from a new snapshot. `None` if it can't.
+    pub(super) fn reloading(outline: &Outline<'_>, node: usize) -> Option<BTreeSet<usize>> {
+        let Self(nodes) = Self::of(outline, [node].into(), true).ok()?;
+        let has_snapshot = nodes.iter().filter_map(|node| outline.get(*node)).any(|entry| begins_with_snapshot(outline, entry));
+        has_snapshot.then_some(nodes)
+    }
+
+    fn of(outline: &Outline<'_>, mut nodes: BTreeSet<usize>, with_state: bool) -> Result<Self> {
         let mut count = 0;
         while std::mem::replace(&mut count, nodes.len()) < nodes.len() {
             for entry in outline.entries() {
@@ -69,6 +84,7 @@ impl Resync {
     /// Why a node that starts again would not have its whole result when the snapshots end.
     fn obstacle(&self, outline: &Outline<'_>, entry: &Entry) -> Option<String> {
         let name = &outline.node(entry.node).name;
+        let subject = outline.subject(entry);
         let table = entry.descriptor.table.as_deref().unwrap_or_default();
         let connector = outline.job.connector_of(table).unwrap_or_default();
         let waits = entry.descriptor.depends_on_time || matches!(outline.node(entry.node).op, StreamOp::EmitEvery { .. });
@@ -87,19 +103,20 @@ impl Resync {
             Role::Sink(_) if targets::is_shared(outline, table) => {
                 return Some(format!("sink `{table}` shares its target with another table, whose rows would be deleted"));
             }
-            _ if waits => return Some(format!("the results of `{name}` depend on when its rows arrive")),
+            _ if waits => return Some(format!("the results of {subject} depend on when its rows arrive")),
             _ => {}
         }
 
         let inputs = &entry.descriptor.inputs;
         if inputs.iter().any(|input| input.origins.is_empty()) {
-            return Some(format!("`{name}` gets late or rejected rows, which are not kept"));
+            return Some(format!("{subject} gets late or rejected rows, which are not kept"));
         }
 
         let stored = inputs.iter().flat_map(|input| &input.origins).filter(|origin| !self.contains(**origin));
-        let mut upstream = stored.flat_map(|origin| outline.job.stream.upstream(NodeId(*origin as u32), |_| true));
-        let StreamNode { name, .. } = upstream.find(|node| node.has_ttl())?;
-        Some(format!("`{name}` has a time to live, so its state lacks rows that belong in the target"))
+        let upstream = stored.flat_map(|origin| outline.job.stream.upstream_ids(NodeId(*origin as u32), |_| true));
+        let expiring =
+            upstream.filter_map(|node| outline.get(node.0 as usize)).find(|entry| outline.node(entry.node).has_ttl())?;
+        Some(format!("{} has a time to live, so its state lacks rows that belong in the target", outline.subject(expiring)))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Finds the plan of an edited job that fits the stored state best.
 
 use super::choices;
-use super::compare::{Outcome, Stored, compare};
+use super::compare::{Outcome, Stored};
 use super::moved_conditions::newly_moved;
 use super::outline::Outline;
+use super::remedies::best_outcome;
 use crate::error::Diagnostics;
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, KeptChoices, Planner};
@@ -80,7 +81,7 @@ impl Search<'_> {
             plan = plan_with(inherited)?;
         }
 
-        let mut outcome = compare(self.old, &plan, self.facts)?;
+        let mut outcome = best_outcome(self.old, &plan, self.facts)?;
         if outcome.keeps_all() && plan.stream == self.old.job.stream {
             // First phases and the like keep their places too.
             let same_place = |(at, origin): (usize, &Origin)| !matches!(origin, Origin::Kept(from) if *from != at);

@@ -69,6 +69,14 @@ impl Comparison<'_> {
             return;
         }
 
+        if sinks.iter().any(|sink| self.remedies.replay.contains(sink.node)) {
+            for sink in sinks {
+                let decision = self.replayed(sink);
+                self.decide(sink, decision);
+            }
+            return;
+        }
+
         if let Some(before) = left.first().filter(|_| self.stored.ended.contains(table)) {
             let decision = Decision::of(before.node, Verdict::Forward, "its source is gone, and it keeps its rows");
             for sink in sinks {
@@ -141,7 +149,9 @@ impl Comparison<'_> {
         match self.history(input) {
             History::Ahead if self.inputs_of(sink).any(|(_, input)| input.replays) => rebuilt,
             History::Ahead => Decision::empty(Verdict::New, why),
-            _ if !input.retracts => Decision::empty(Verdict::Forward, format!("{why}, and gets the rows from now on")),
+            _ if !input.retracts => {
+                Decision::empty(Verdict::Forward, format!("{why}, and gets the rows from now on")).lacking_rows()
+            }
             History::Stored => {
                 self.insert(sink.node, 0);
                 rebuilt
@@ -149,7 +159,8 @@ impl Comparison<'_> {
             History::Gone => Decision::refuse(
                 format!("{why}; it would get deletes of rows that it never had, as no state lists the current rows of its input"),
                 SECOND_JOB,
-            ),
+            )
+            .lacking_rows(),
         }
     }
 
@@ -175,7 +186,8 @@ impl Comparison<'_> {
             }
             (false, false) if has_same_values && old_columns == new_columns => {}
             (false, false) => {
-                decision.add(Verdict::Forward, "its rows have changed, and those that were written stay as they are")
+                decision.add(Verdict::Forward, "its rows have changed, and those that were written stay as they are");
+                decision.lacks_rows = true;
             }
             (true, false) => {
                 decision.add(Verdict::Partial, "its rows are now final, so those that were written can no longer be retracted")
@@ -217,13 +229,13 @@ impl Comparison<'_> {
             History::Gone => Err("no state lists the current rows of its input".to_owned()),
             History::Ahead | History::Stored => self.retract(sink, before),
         };
-        match retracted {
+        let decision = match retracted {
             Ok(()) => {
                 if history == History::Stored {
                     self.insert(sink.node, 0);
                 }
                 let reason = "its rows have changed, so those that were written are retracted and replaced";
-                Decision { replays: true, ..Decision::of(before.node, Verdict::Rebuild, reason) }
+                return Decision { replays: true, ..Decision::of(before.node, Verdict::Rebuild, reason) };
             }
             Err(_) if has_same_keys && is_upserted(sink) => {
                 let reason = "its columns have changed, which reaches a key with its next update, or with `tiderace resync`";
@@ -236,6 +248,7 @@ impl Comparison<'_> {
                 format!("its rows have changed, so later deletes would not match those that were written, and {why}"),
                 if history == History::Stored { NEW_TABLE } else { SECOND_JOB },
             ),
-        }
+        };
+        decision.lacking_rows()
     }
 }

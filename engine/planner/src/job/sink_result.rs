@@ -1,4 +1,4 @@
-//! Whether the rows that a sink should hold can be known outside the running job, for `tiderace verify`.
+//! Whether the rows that a sink should hold can be known outside the running job, for `tiderace verify`, `diff --rows` and replays.
 
 use std::collections::HashSet;
 
@@ -8,6 +8,7 @@ use crate::operators::PORT_MAIN;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
 use crate::operators::chain::Step;
 use crate::runtime::graph::Role;
+use crate::stream::clock_use;
 use crate::stream::op::{GroupOp, StreamOp};
 use crate::stream::plan::{Edge, StateBound, StreamNode};
 use crate::tree::Walk;
@@ -77,6 +78,34 @@ impl JobPlan {
         }
 
         None
+    }
+}
+
+#[doc(hidden)]
+impl JobPlan {
+    /// The node, the name and the key of each materialized view.
+    pub fn view_nodes(&self) -> impl Iterator<Item = (usize, &str, &[usize])> {
+        self.stream.nodes.iter().enumerate().filter_map(|(at, node)| match &node.op {
+            StreamOp::Materialize(view) => Some((at, view.name(), view.key())),
+            _ => None,
+        })
+    }
+
+    /// Why one node would give other rows in a side job than in the job. The clause can follow "because".
+    #[must_use]
+    pub fn replay_obstacle(&self, at: usize) -> Option<String> {
+        let node = &self.stream.nodes[at];
+        let why = match (&self.graph.nodes[at].role, &node.op) {
+            (Role::Source(spec), StreamOp::Source(source)) if spec.source.capabilities().replayable.is_none() => {
+                return Some(format!("table `{}` ({}) keeps no history", node.name, source.connector));
+            }
+            (_, StreamOp::LookupJoin(_) | StreamOp::BroadcastJoin(_)) => "it looks up rows, which may have changed since",
+            _ if node.has_ttl() => "its state has a time to live",
+            _ if is_volatile(node) || clock_use::keeps_time(&node.op, false) => "it uses the clock or a volatile function",
+            _ if node.inputs.iter().any(|edge| edge.port != PORT_MAIN) => "it gets late or rejected rows",
+            _ => return None,
+        };
+        Some(why.to_owned())
     }
 }
 

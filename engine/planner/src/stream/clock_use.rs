@@ -22,7 +22,7 @@ pub(crate) fn of(plan: &StreamPlan) -> ClockUse {
 }
 
 /// Whether its state relies on a clock that never goes back. `is_in_rows`: any column may be made of the clock.
-fn keeps_time(op: &StreamOp, is_in_rows: bool) -> bool {
+pub(crate) fn keeps_time(op: &StreamOp, is_in_rows: bool) -> bool {
     use StreamOp as Op;
 
     match op {

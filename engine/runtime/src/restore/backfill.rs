@@ -1,7 +1,7 @@
 //! Makes backfills from state: the current rows of a stateful node, passed through stateless ones, in a file for each core.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,12 +13,13 @@ use arrow::error::ArrowError;
 use tiderace_storage::{Shard, ShardOptions, TableId};
 
 use super::load::{CoreImage, open_state};
+use super::replay::Replayed;
 use super::{Backfill, Migration, Origin, Scratch, StoredCheckpoint, Target};
 use crate::batch::DeltaBatch;
 use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Start, unusable};
 use crate::control::at_node;
-use crate::cores::backfill::encode_frame;
+use crate::cores::backfill::{BackfillReader, encode_frame};
 use crate::cores::make_operators;
 use crate::error::{Diagnostic, Result};
 use crate::exchange::scatter::{Scatter, Scattered, VnodeMap, gather};
@@ -165,7 +166,7 @@ impl<'a> BackfillWriter<'a> {
             Backfill::Copy { columns, .. } => {
                 steps.extend([BackfillStep::Columns(columns, schema), BackfillStep::Route(&edge.route)])
             }
-            Backfill::Insert { .. } => {}
+            Backfill::Insert { .. } | Backfill::Listed { .. } | Backfill::Replayed { .. } => {}
         }
 
         // The stored core may be gone, and rows that aren't routed can go to any.
@@ -173,15 +174,31 @@ impl<'a> BackfillWriter<'a> {
         self.add_snapshot(core, old, first, place, &mut steps, NodeInput { node, input })
     }
 
-    /// Adds a new core's part of a [`Backfill::Insert`].
+    /// Adds the part of a [`Backfill::Replayed`] that a core of the side job has made.
+    pub fn add_replayed_rows(&mut self, backfill: &Backfill, replayed: &Replayed, core: usize) -> Result<()> {
+        let Backfill::Replayed { node, route } = backfill else { return Ok(()) };
+        let mut rows = BackfillReader::open(&[(PORT_MAIN, replayed.rows_file(*node, core))])?;
+        while let Some((_, batch)) = rows.read()? {
+            self.pass(&mut [BackfillStep::Route(route)], core, batch, NodeInput { node: *node, input: 0 })?;
+        }
+        Ok(())
+    }
+
+    /// Adds a new core's part of a [`Backfill::Insert`] or a [`Backfill::Listed`].
     pub fn add_insertions(&mut self, backfill: &Backfill, core: &mut CoreImage, graph: &Graph, origins: &[Origin]) -> Result<()> {
-        let Backfill::Insert { node, input } = *backfill else { return Ok(()) };
+        let listers = match backfill {
+            Backfill::Insert { .. } => &BTreeMap::new(),
+            Backfill::Listed { listers, .. } => listers,
+            Backfill::Copy { .. } | Backfill::Retract { .. } | Backfill::Replayed { .. } => return Ok(()),
+        };
+        let (node, input) = backfill.target();
 
         // Each path lists edges as their reader and its input, from the backfill's node upstream.
         let mut paths = vec![vec![(node, input)]];
         while let Some(path) = paths.pop() {
             let (reader, edge) = path[path.len() - 1];
             let from = graph.nodes[reader].inputs[edge].from.0 as usize;
+            let from = listers.get(&from).copied().unwrap_or(from);
             let is_stateless = match core.placed(graph, from)? {
                 Some(operator) => operator.only_consolidates() || !operator.has_snapshot() && operator.tables().is_none(),
                 None => matches!(graph.nodes[from].role, Role::Union),

@@ -1,6 +1,6 @@
 //! The planner's decision on how a job's state gets from its stored plan to a new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::graph::{Graph, Role, Route};
 use crate::state::InputEdit;
@@ -23,6 +23,12 @@ pub struct Migration {
     /// By sink table; see [`JobRun::with_query_hash`](crate::connect::JobRun::with_query_hash).
     #[doc(hidden)]
     pub query_hashes: BTreeMap<String, u64>,
+    /// The nodes that run in the side job of a replay.
+    #[doc(hidden)]
+    pub side_nodes: BTreeSet<usize>,
+    /// The tables among them, which are read again.
+    #[doc(hidden)]
+    pub side_sources: Vec<usize>,
     /// The stored job's plan. Needed whenever state is rewritten.
     pub old: Option<Graph>,
     /// The time since the checkpoint doesn't count towards times to live.
@@ -39,6 +45,9 @@ pub enum Origin {
     Kept(usize),
     /// It converts the records of this node.
     Converted(usize, InputEdit),
+    /// It takes the records that it has made in the side job.
+    #[doc(hidden)]
+    Replayed,
 }
 
 /// Rows that are made from state, for input `input` of the new node `node`.
@@ -76,6 +85,24 @@ pub enum Backfill {
         /// How the input is partitioned.
         route: Route,
     },
+    /// Like `Insert`, but some nodes upstream have their rows listed by another.
+    #[doc(hidden)]
+    Listed {
+        /// The reader.
+        node: usize,
+        /// Its input.
+        input: usize,
+        /// For each such node, the view or the stored table that has its rows.
+        listers: BTreeMap<usize, usize>,
+    },
+    /// The rows that have reached a sink's only input in the side job.
+    #[doc(hidden)]
+    Replayed {
+        /// The sink.
+        node: usize,
+        /// How the input is partitioned.
+        route: Route,
+    },
 }
 
 impl Migration {
@@ -89,6 +116,8 @@ impl Migration {
             replaced: Vec::new(),
             discarded: Vec::new(),
             query_hashes: BTreeMap::new(),
+            side_nodes: BTreeSet::new(),
+            side_sources: Vec::new(),
             old: None,
             skips_downtime: false,
         }
@@ -100,18 +129,25 @@ impl Migration {
         self.nodes.iter().any(|origin| matches!(origin, Origin::Converted(..)))
     }
 
+    /// Whether it needs a side job.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replays(&self) -> bool {
+        !self.side_nodes.is_empty()
+    }
+
     /// Whether there may be rows to process although the stored job had read all its input.
     pub(super) fn has_new_work(&self, graph: &Graph) -> bool {
         let is_new_source =
             |(origin, node): (&Origin, &crate::graph::NodeSpec)| matches!((origin, &node.role), (Origin::Empty, Role::Source(_)));
-        !self.backfills.is_empty() || self.nodes.iter().zip(&graph.nodes).any(is_new_source)
+        !self.backfills.is_empty() || self.replays() || self.nodes.iter().zip(&graph.nodes).any(is_new_source)
     }
 }
 
 impl Origin {
     pub(super) fn old(&self) -> Option<usize> {
         match self {
-            Self::Empty => None,
+            Self::Empty | Self::Replayed => None,
             Self::Kept(old) | Self::Converted(old, _) => Some(*old),
         }
     }
@@ -121,7 +157,7 @@ impl Backfill {
     /// The node of the stored plan whose rows it reads.
     pub(super) fn stored_source(&self) -> Option<usize> {
         match self {
-            Self::Insert { .. } => None,
+            Self::Insert { .. } | Self::Listed { .. } | Self::Replayed { .. } => None,
             Self::Copy { from, .. } => Some(*from),
             Self::Retract { path, .. } => path.first().copied(),
         }
@@ -129,7 +165,12 @@ impl Backfill {
 
     /// The node and its input.
     pub(super) fn target(&self) -> (usize, usize) {
-        let (Self::Insert { node, input } | Self::Copy { node, input, .. } | Self::Retract { node, input, .. }) = self;
-        (*node, *input)
+        match self {
+            Self::Insert { node, input }
+            | Self::Listed { node, input, .. }
+            | Self::Copy { node, input, .. }
+            | Self::Retract { node, input, .. } => (*node, *input),
+            Self::Replayed { node, .. } => (*node, 0),
+        }
     }
 }

@@ -14,9 +14,11 @@ mod imports;
 mod load;
 mod migration;
 mod owners;
+mod replay;
 mod rescale;
 mod rewrite;
 mod shares;
+mod side_job;
 mod transfer;
 
 use std::path::{Path, PathBuf};
@@ -29,6 +31,8 @@ pub use self::migration::{Backfill, Migration, Origin};
 pub use self::owners::vnodes_changing_workers;
 use self::rescale::Rescale;
 pub use self::rewrite::{PendingRewrite, RewriteStep};
+#[doc(hidden)]
+pub use self::side_job::{SideJob, StoredPositions};
 use crate::checkpoint::{
     CheckpointOptions, Moves, NodeState, RewriteOrder, Start, StartNode, Volume, WarmState, claim_directory, definition_hash,
     hand_over, lock, new_job_id, purge_job, staged, unusable,
@@ -268,7 +272,7 @@ fn keeps_records(graph: &Graph, migration: &Migration) -> bool {
             Origin::Empty => true,
             // Tables are moved, not copied.
             Origin::Kept(old) => taken.insert(*old) || !matches!(node.role, Role::Operator(_)),
-            Origin::Converted(..) => false,
+            Origin::Converted(..) | Origin::Replayed => false,
         })
 }
 
@@ -302,7 +306,7 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
 
         nodes.push(StartNode {
             name: node.name.clone(),
-            from: migration.nodes[at].old().map(|old| if is_staged { at } else { old }),
+            from: if is_staged { (!is_added(at)).then_some(at) } else { migration.nodes[at].old() },
             after_us: read_us[at].filter(|_| is_added(at)),
             backfills,
         });

@@ -17,6 +17,7 @@ use twox_hash::XxHash3_64;
 
 use super::backfill::may_read_all_cores;
 use super::load::states;
+use super::replay::Replayed;
 use super::transfer::{StoredStates, Transfer, deal_nodes};
 use super::{Migration, Origin, Request, Scratch, Shape, StoredCheckpoint, Target};
 use crate::checkpoint::{NodeState, RewriteOrder, Start, damaged, new_job_id, staged, unusable};
@@ -86,15 +87,18 @@ pub(super) fn rewrite(
         && stored.record().is_some()
         && (is_imported || stored.shape().workers > 1)
         && (request.exporters.is_none() || request.can_plan_again)
+        && !migration.replays()
         && !may_read_all_cores(migration, graph)?;
 
     if !is_spread {
+        let replayed = migration.replays().then(|| Replayed::run(request, stored, target)).transpose()?;
         (request.fetch)()?;
         let folders = Vec::from_iter(target.volumes.iter().map(|volume| Start::folder(volume)));
         let mut transfer = Transfer::new(stored, old, graph, migration, target, owners, 0..target.shape.cores)?;
         transfer.backfills.write_to(folders.clone());
         let states = add_cores(&mut transfer, 0..stored.shape().cores, stored, progress)?;
-        let nodes = deal_nodes(stored, graph, migration, target, &states)?;
+        let mut nodes = deal_nodes(stored, graph, migration, target, &states)?;
+        replayed.map_or(Ok(()), |replayed| transfer.add_replayed(&replayed, &mut nodes))?;
         return Ok((transfer.write_cores(nodes, &folders, version, progress)?, Vec::new()));
     }
 

@@ -8,6 +8,7 @@ use tiderace_storage::{Shard, TableId};
 
 use super::backfill::BackfillWriter;
 use super::load::{CoreImage, STORED_FOLDER, open_state};
+use super::replay::Replayed;
 use super::{Backfill, Migration, Origin, StoredCheckpoint, Target};
 use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{NodeState, staged};
@@ -81,7 +82,7 @@ impl<'a> Transfer<'a> {
         let mut transit = open_state(&self.target.scratch, self.shares, TRANSIT_FOLDER)?;
         for (at, origin) in migration.nodes.iter().enumerate() {
             let (Some(old), Role::Operator(_)) = (origin.old(), &graph.nodes[at].role) else { continue };
-            let moved = self.move_operator(&mut from, &mut transit, at, stays);
+            let moved = self.move_operator(&mut from, &mut transit, at, origin, stays);
             moved.map_err(|failure| at_node(failure, "operator", &graph.nodes[at].name))?;
             if !self.is_needed_after(old, at) {
                 drop_tables(&mut from.state.shard, old);
@@ -94,6 +95,35 @@ impl<'a> Transfer<'a> {
         }
 
         Ok((from.nodes, stays))
+    }
+
+    /// Adds the state that a side job has made, and the rows that it has for sinks. Sets the watermarks of its nodes in `nodes`,
+    /// which has the states of all new cores.
+    pub fn add_replayed(&mut self, replayed: &Replayed, nodes: &mut [Vec<NodeState>]) -> Result<()> {
+        let graph = self.graph;
+        let migration = self.migration;
+        let is_replayed = |at: &usize| matches!(migration.nodes[*at], Origin::Replayed);
+
+        for core in 0..replayed.checkpoint.shape().cores {
+            let mut from = CoreImage::load(&replayed.checkpoint, core, &replayed.graph, &self.target.scratch, self.shares)?;
+            let stays = self.cores[core].owners.routes_like(&from.owners);
+            let mut transit = open_state(&self.target.scratch, self.shares, TRANSIT_FOLDER)?;
+            for at in (0..graph.nodes.len()).filter(is_replayed) {
+                // All cores of a side job end at the same watermark.
+                nodes[core][at].watermark_us = from.nodes[at].watermark_us;
+                if matches!(graph.nodes[at].role, Role::Operator(_)) {
+                    let moved = self.move_operator(&mut from, &mut transit, at, &Origin::Kept(at), stays);
+                    moved.map_err(|failure| at_node(failure, "operator", &graph.nodes[at].name))?;
+                    drop_tables(&mut from.state.shard, at);
+                }
+            }
+
+            for backfill in &migration.backfills {
+                self.backfills.add_replayed_rows(backfill, replayed, core)?;
+            }
+        }
+
+        Ok(())
     }
 
     /// Adds what another worker has made of its stored cores for the new core at `index`, and written to `folder` as `version`.
@@ -124,12 +154,19 @@ impl<'a> Transfer<'a> {
             || self.migration.backfills.iter().any(|backfill| backfill.stored_source() == Some(old))
     }
 
-    fn move_operator(&mut self, from: &mut CoreImage, transit: &mut CoreState, at: usize, stays: bool) -> Result<()> {
+    fn move_operator(
+        &mut self,
+        from: &mut CoreImage,
+        transit: &mut CoreState,
+        at: usize,
+        origin: &Origin,
+        stays: bool,
+    ) -> Result<()> {
         let not_operator = || Diagnostic::internal("an operator is paired with another kind of node");
         let mut operator = from.placed(self.graph, at)?.ok_or_else(not_operator)?;
         let mut saved = Vec::new();
-        match &self.migration.nodes[at] {
-            Origin::Empty => return Ok(()),
+        match origin {
+            Origin::Empty | Origin::Replayed => return Ok(()),
             Origin::Kept(old) => {
                 let state = from.nodes[*old].with_entry(from.catalog.entry(*old));
                 let moves = self.cores[0].catalog.moves(&state, *old, at, &from.state.shard)?;

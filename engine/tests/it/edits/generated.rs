@@ -5,6 +5,7 @@
 //! `TIDERACE_CASE` runs one of them alone.
 
 mod model;
+mod replays;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

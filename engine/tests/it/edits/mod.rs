@@ -3,6 +3,7 @@
 mod aggregates;
 mod conditions;
 mod generated;
+mod history;
 mod rows;
 mod sinks;
 mod sources;

@@ -6,7 +6,7 @@ use crate::commands::{assert_refused, command};
 use crate::savepoints::Site;
 
 /// Declares the table `t` of `shop`, which has only the integers `id` and `v`.
-fn captured(source: &Server, options: &str) -> String {
+pub(super) fn captured(source: &Server, options: &str) -> String {
     let own = match source {
         Server::Mysql(server) => format!("'connector' = 'mysql-cdc', 'port' = '{}', 'username' = 'reader'", server.port),
         Server::Postgres(server) => {

@@ -353,6 +353,7 @@ fn a_change_of_one_target_table_pauses_only_that() {
     for (target, own) in [(&source, &[deferred, foreign][..]), (&mysql, &[required])] {
         let site = Site::new();
         let changes = Vec::from_iter(common.iter().chain(own));
+        source.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots");
         source.sql("DROP TABLE IF EXISTS orders, t0, t1, t2, t3, t4; CREATE TABLE orders (id INT PRIMARY KEY); INSERT INTO orders VALUES (1)");
         for at in 0..changes.len() {
             source.sql(&format!("CREATE TABLE t{at} (id INT PRIMARY KEY, v INT); INSERT INTO t{at} VALUES (1, 70)"));

@@ -36,6 +36,8 @@ pub(crate) mod postgres;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod redis;
 #[cfg(feature = "full")]
+mod replays;
+#[cfg(feature = "full")]
 mod s3_files;
 mod serve;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]

@@ -12,7 +12,7 @@ use rdkafka::error::KafkaError;
 
 use super::compaction::{Retentions, now_ms};
 use super::group::{Group, Resolved};
-use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
+use super::offset::{self, BROKEN, DELETED, LAYOUT, PartitionOffset};
 use super::probe::Probe;
 use super::scan::{Bound, Scan, Topics};
 use super::shared::{SharedState, Split, no_leader};
@@ -421,7 +421,7 @@ impl Assigner {
         }
 
         tracing::info!(table = self.scan.table, "partition {name} is in a new topic; resuming at the given offset {offset}");
-        Ok(PartitionOffset { topic_id, offset, last: None, epoch: None, ..old })
+        Ok(PartitionOffset { topic_id, offset, first: Some(BROKEN), last: None, epoch: None, ..old })
     }
 
     fn recreated_hint(&self, position: &PartitionOffset, topic: &Topic) -> String {
@@ -464,6 +464,7 @@ impl Assigner {
                 topic_id: DELETED.to_owned(),
                 end: position.end.map(|_| 0),
                 offset: 0,
+                first: Some(BROKEN),
                 last: None,
                 epoch: None,
                 ..position
@@ -546,8 +547,9 @@ impl Assigner {
         };
 
         let end = position.end.map(|end| end.min(high));
+        let first = if is_recreated || offset != position.offset { Some(BROKEN) } else { position.first };
         self.splits[at] = Split::new(
-            PartitionOffset { topic_id: topic.id.clone(), offset, end, last: None, epoch: None, ..position },
+            PartitionOffset { topic_id: topic.id.clone(), offset, first, end, last: None, epoch: None, ..position },
             low,
             high,
         );
@@ -624,6 +626,7 @@ impl Assigner {
                 topic,
                 partition,
                 offset,
+                first: Some(offset.max(low)),
                 end,
                 is_empty: false,
                 last: None,
@@ -634,7 +637,7 @@ impl Assigner {
                 stamped_from: self.scan.has_stamps.then_some(0),
             };
 
-            if offset < low {
+            if offset < low && !self.scan.has_replayed(key, offset) {
                 position.offset = self.within(&position, low, self.scan.accepted_loss > 0)?;
             }
             splits.push(Split::new(position, low, high));
@@ -697,6 +700,9 @@ impl Assigner {
             Bound::Earliest => listing.lows.clone(),
             Bound::Latest => listing.highs.clone(),
             Bound::Group => of_group()?,
+            Bound::Read(read) => {
+                listing.partitions.iter().map(|key| (key.clone(), read.get(key).copied().unwrap_or(0))).collect()
+            }
             Bound::Time(ms) => listing.highs.clone().into_iter().chain(ask(Offset::Offset(*ms), "offsets by time")?).collect(),
             Bound::Offsets(given) => {
                 let topic = self.scan.topics.only().unwrap_or_default();

@@ -17,6 +17,7 @@ mod outdated;
 mod partition;
 mod probe;
 mod reader;
+mod replay;
 mod rows;
 mod scan;
 mod shared;
@@ -26,6 +27,7 @@ mod survey;
 mod surveyor;
 mod wakeup;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -34,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_base::ids::SplitId;
 
 use crate::connect::composite::{Continuation, SwitchPoint};
+use crate::connect::replay::{Replayable, gone};
 use crate::connect::{
     AnySource, CheckpointListener, ConnectorStatus, CoreInit, EditContext, JobRun, LinkedSource, Options, PeerMessages,
     PlannedSource, Position, Pushdown, Resumable, RunCheckpoints, SourceCapabilities, SourceReader, SourceRef, TableSpec,
@@ -77,6 +80,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
         properties: Arc::new(properties),
         shared: LatestRun::default(),
         others: OnceLock::new(),
+        replay_start: None,
     }))
 }
 
@@ -89,6 +93,8 @@ struct KafkaSource {
     shared: LatestRun,
     /// The job's other Kafka sources. Their addresses don't tell whether they are on the same cluster.
     others: OnceLock<Vec<LatestRun>>,
+    /// Where it begins, if it is a replay.
+    replay_start: Option<Position>,
 }
 
 impl fmt::Debug for KafkaSource {
@@ -103,9 +109,15 @@ impl KafkaSource {
     }
 
     fn start(&self, run: &JobRun, standby: Option<Standby>) -> Result<()> {
-        let shared = Assigner::start(&self.scan, self.properties.login()?, run, standby)?;
+        let replaying = self.replay_start.as_ref().map(|start| resumed_at(run, vec![start.clone()]));
+        let shared = Assigner::start(&self.scan, self.properties.login()?, replaying.as_ref().unwrap_or(run), standby)?;
         *lock(&self.shared) = Some(shared);
         Ok(())
+    }
+
+    /// A source of its own, which shares no run with this one.
+    fn with_scan(&self, scan: Scan) -> Self {
+        Self { scan: Arc::new(scan), shared: LatestRun::default(), others: OnceLock::new(), ..self.clone() }
     }
 
     /// Fails if the assigner has.
@@ -113,6 +125,27 @@ impl KafkaSource {
         let shared = self.shared()?;
         lock(&shared.assignment).failure.clone().map_or(Ok(()), Err)?;
         Ok(ask(shared.standby.as_ref().ok_or_else(|| internal("the Kafka source continues no history"))?, &shared))
+    }
+}
+
+fn resumed_at(run: &JobRun, positions: Vec<Position>) -> JobRun {
+    run.with_checkpoints(RunCheckpoints { version: 1, positions, ..RunCheckpoints::default() })
+}
+
+impl Replayable for KafkaSource {
+    fn until(&self, positions: &[Position]) -> Result<SourceRef> {
+        let read = self.scan.partitions(positions)?;
+        let source = Self {
+            replay_start: Some(replay::rewound(&self.scan, &read)?),
+            ..self.with_scan(replay::ending_at(&self.scan, &read))
+        };
+
+        let started = source.start(&JobRun::default(), None);
+        started.map_err(|error| if error.code == Code::RecordsGone { gone(error.message) } else { error })?;
+        let checked = replay::check_assigned(&*source.shared()?);
+        PlannedSource::end(&source);
+        checked?;
+        Ok(Arc::new(source))
     }
 }
 
@@ -136,6 +169,12 @@ impl Continuation for KafkaSource {
     fn partition_of(&self, split: SplitId) -> Option<i32> {
         lock(&self.shared().ok()?.assignment).splits.get(split.0 as usize).map(|split| split.start.partition)
     }
+
+    fn ending_at(&self, positions: &[Position]) -> Result<(SourceRef, BTreeMap<i32, i64>)> {
+        let read = self.scan.partitions(positions)?;
+        let ends = read.iter().map(|partition| (partition.partition, partition.offset)).collect();
+        Ok((Arc::new(self.with_scan(replay::ending_at(&self.scan, &read))), ends))
+    }
 }
 
 impl PlannedSource for KafkaSource {
@@ -155,6 +194,7 @@ impl PlannedSource for KafkaSource {
         capabilities.pushdown = Some(self);
         capabilities.linked = Some(self);
         capabilities.continuation = Some(self);
+        capabilities.replayable = Some(self);
     }
 
     fn notes(&self) -> Vec<String> {
@@ -209,8 +249,7 @@ impl Resumable for KafkaSource {
         if self.scan.continues_after_loss {
             return Ok(());
         }
-        let checkpoints = RunCheckpoints { version: 1, positions: positions.to_vec(), ..RunCheckpoints::default() };
-        let run = JobRun::default().with_checkpoints(checkpoints);
+        let run = resumed_at(&JobRun::default(), positions.to_vec());
         Assigner::start(&self.scan, self.properties.login()?, &run, None).map(|shared| shared.close())
     }
 

@@ -10,6 +10,8 @@ use crate::error::{Code, Diagnostic, Result};
 pub const LAYOUT: u32 = 1;
 /// In place of the topic id: the partition was deleted, the job continued, and its offset means nothing. It is read from its start if it comes back.
 pub const DELETED: &str = "deleted";
+/// In place of the first offset: the partition no longer has the records that were read, although it may have their offsets.
+pub const BROKEN: i64 = -1;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionOffset {
@@ -19,6 +21,9 @@ pub struct PartitionOffset {
     pub partition: i32,
     /// The next offset to read.
     pub offset: i64,
+    /// The offset at which the job began, or [`BROKEN`]. Earlier releases stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first: Option<i64>,
     /// The exclusive end offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<i64>,

@@ -16,7 +16,7 @@ use crate::options::{
     self, END_MODES, Kind, MISSING_TOPIC_TIMEOUT, ON_DATA_LOSS, READERS, RESUME_OFFSETS, SCAN_ACCEPT_LOSS, START_MODES,
 };
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Topics {
     Named(Vec<String>),
     Pattern(Regex),
@@ -54,7 +54,7 @@ impl Topics {
 }
 
 /// A start or end bound, not yet resolved to offsets.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bound {
     Earliest,
     Latest,
@@ -63,6 +63,8 @@ pub enum Bound {
     Time(i64),
     /// By partition.
     Offsets(BTreeMap<i32, i64>),
+    /// How far a job has read, by topic and partition. It has read nothing of others.
+    Read(BTreeMap<(String, i32), i64>),
 }
 
 /// The value of `scan.reader`.
@@ -73,7 +75,7 @@ pub enum ReaderChoice {
     Librdkafka,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Scan {
     pub table: String,
     pub topics: Topics,
@@ -105,6 +107,11 @@ impl Scan {
     /// The stored offsets of the topics that it reads.
     pub fn partitions(&self, positions: &[Position]) -> Result<Vec<PartitionOffset>> {
         Ok(offset::all(positions)?.into_iter().filter(|partition| self.topics.contains(&partition.topic)).collect())
+    }
+
+    /// Whether a replay needs no record of a partition from `offset` on.
+    pub fn has_replayed(&self, partition: &(String, i32), offset: i64) -> bool {
+        matches!(&self.end, Some(Bound::Read(ends)) if ends.get(partition).is_none_or(|end| offset >= *end))
     }
 
     /// Whether it may read records that are written after the start.

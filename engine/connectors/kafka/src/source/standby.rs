@@ -133,6 +133,7 @@ impl Extent<'_> {
     pub fn check(&self, scan: &Scan, point: &SwitchPoint, stage: Stage) -> Result<()> {
         let Self { key: (topic, partition), low, high, needed } = *self;
         let lost = match point {
+            SwitchPoint::Offsets(_) if scan.has_replayed(self.key, needed) => return Ok(()),
             SwitchPoint::Offsets(_) if needed > high => {
                 let last = needed - 1;
                 return Err(other_topic(format!(

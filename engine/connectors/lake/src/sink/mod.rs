@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::earlier_rows::{OwnedTarget, Owner};
 use tiderace_connect::connect::{
     ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, HeldPieces, JobRun, PlannedSink, RunCheckpoints, SinkCapabilities,
     SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
@@ -92,6 +93,7 @@ impl PlannedSink for LakeSink {
         capabilities.replaces_rows = self.may_hold_back();
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.owned_target = Some(self);
         capabilities.may_start_offline = true;
         capabilities.may_be_paused = self.declared.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
     }
@@ -158,6 +160,13 @@ impl TwoPhaseCommit for LakeSink {
             publisher.remove_abandoned(run);
         }
         Ok(())
+    }
+}
+
+impl OwnedTarget for LakeSink {
+    fn owner(&self, job: &str) -> Result<Owner> {
+        let Some(snapshot) = self.declared.table.load(At::Latest)? else { return Ok(Owner::ThisJob) };
+        Ok(Owner::of(!snapshot.files()?.is_empty(), start::sole_writer(&self.declared, &*snapshot)?, job))
     }
 }
 

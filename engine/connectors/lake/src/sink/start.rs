@@ -51,15 +51,20 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     Ok((snapshot, record))
 }
 
+/// A damaged record matches no job.
+pub(super) fn sole_writer(declared: &Declared, snapshot: &dyn Snapshot) -> Result<Option<SoleWriter>> {
+    let content = declared.table.store().get_if_exists(&names::writer_location(snapshot))?;
+    Ok(content.map(|content| SoleWriter::from_numbers(serde_json::from_slice(&content).unwrap_or_default())))
+}
+
 fn review_earlier_rows(declared: &Declared, run: &JobRun, snapshot: &dyn Snapshot, has_written: bool) -> Result<()> {
     let store = declared.table.store();
     let location = names::writer_location(snapshot);
-    // A damaged record matches no job.
-    let writer = store.get_if_exists(&location)?.map(|content| serde_json::from_slice(&content).unwrap_or_default());
+    let writer = sole_writer(declared, snapshot)?;
     let is_filled = run.checkpoints.is_some() && !has_written && !run.is_resync() && !snapshot.files()?.is_empty();
 
     let target = declared.table.name();
-    let found = FoundTarget { sink: &declared.name, target: &target, is_filled, writer: writer.map(SoleWriter::from_numbers) };
+    let found = FoundTarget { sink: &declared.name, target: &target, is_filled, writer };
     let Some(new) = found.review(run) else { return Ok(()) };
     let [new, none] = [new, SoleWriter::NONE].map(|writer| serde_json::json!(writer.numbers()).to_string().into());
     match writer {

@@ -3,9 +3,12 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::CoreId;
+use tiderace_connect::connect::replay::{Replayable, gone};
+use tiderace_connect::connect::values::ValuesSource;
 use tiderace_connect::connect::{
     ConnectorStatus, CoreInit, JobRun, LookupSource, PeerMessages, PlannedSource, Position, Pushdown, Resumable, ScanHints,
     SourceCapabilities, SourceReader, SourceRef, lookup,
@@ -19,6 +22,8 @@ use super::reader::Reader;
 use super::scan::Scan;
 use super::session::Session;
 use super::share::Share;
+
+const ONLY_CORE: CoreInit = CoreInit { core: CoreId(0), cores: 1 };
 
 pub struct LakeSource {
     scan: Arc<Scan>,
@@ -34,11 +39,16 @@ impl fmt::Debug for LakeSource {
 impl LakeSource {
     pub fn shared(scan: Scan) -> Arc<Self> {
         let scan = Arc::new(scan);
-        Arc::new(Self { session: Mutex::new(Session::new(&scan, None, false)), scan })
+        Arc::new(Self { session: Mutex::new(Session::new(&scan, None, false, None)), scan })
     }
 
     fn session(&self) -> Arc<Session> {
         lock(&self.session).clone()
+    }
+
+    /// `None` if nothing was read.
+    fn all_lanes(&self, positions: &[Position]) -> Result<Option<Lanes>> {
+        Lanes::restore(&self.scan, &redistribute(positions, 1)[0], ONLY_CORE)
     }
 }
 
@@ -57,11 +67,13 @@ impl PlannedSource for LakeSource {
         capabilities.peer_messages = Some(self);
         capabilities.pushdown = Some(self);
         capabilities.lookups = Some(self);
+        capabilities.replayable = Some(self);
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.scan.table.store().begin(run);
-        *lock(&self.session) = Session::new(&self.scan, Some(run), run.checkpoints.is_some());
+        let end = self.session().end.clone();
+        *lock(&self.session) = Session::new(&self.scan, Some(run), run.checkpoints.is_some(), end);
         Ok(())
     }
 
@@ -84,12 +96,31 @@ impl Resumable for LakeSource {
     }
 
     fn check_positions(&self, positions: &[Position], _is_new_job: bool) -> Result<()> {
-        if let Some(lanes) = Lanes::restore(&self.scan, &redistribute(positions, 1)[0], CoreInit { core: CoreId(0), cores: 1 })?
+        if let Some(lanes) = self.all_lanes(positions)?
             && let Some(cursor) = lanes.cursor(&self.scan)
         {
-            Share::load(&Session::new(&self.scan, None, true), &lanes, cursor, &mut 0)?;
+            Share::load(&Session::new(&self.scan, None, true, None), &lanes, cursor, &mut 0)?;
         }
         Ok(())
+    }
+}
+
+impl Replayable for LakeSource {
+    fn until(&self, positions: &[Position]) -> Result<SourceRef> {
+        let scan = &self.scan;
+        let Some(end) = self.all_lanes(positions)? else {
+            return Ok(ValuesSource::new(RecordBatch::new_empty(scan.schema.clone())));
+        };
+
+        // A table's oldest snapshots expire first.
+        let start = Lanes::new(scan, &end.origin, ONLY_CORE);
+        if let Some(cursor) = start.cursor(scan).filter(|cursor| !end.are_before(*cursor)) {
+            let loaded = Share::load(&Session::new(scan, None, true, None), &start, cursor, &mut 0);
+            loaded.map_err(|error| if error.code == Code::SnapshotGone { gone(error.message) } else { error })?;
+        }
+
+        let session = Mutex::new(Session::new(scan, None, true, Some(Arc::new(end))));
+        Ok(Arc::new(Self { scan: scan.clone(), session }))
     }
 }
 

@@ -111,6 +111,20 @@ impl Lanes {
         })))
     }
 
+    /// Whether nothing of the step at `cursor` or of a later one was read.
+    pub fn are_before(&self, cursor: Cursor) -> bool {
+        self.lanes
+            .values()
+            .all(|lane| lane.cursor.step < cursor.step || lane.cursor.step == cursor.step && lane.reading.is_none())
+    }
+
+    /// The position up to which a split of the step at `cursor` was read.
+    pub fn end_of(&self, cursor: Cursor, split: &Split) -> u64 {
+        let Some(lane) = self.lanes.get(&split.lane).filter(|lane| lane.cursor.step >= cursor.step) else { return 0 };
+        let is_done = lane.cursor.step > cursor.step || lane.done.contains(&split.number);
+        if is_done { u64::MAX } else { lane.partial.get(&split.number).copied().unwrap_or(0) }
+    }
+
     /// The digest of the commit before `cursor`, as it was read.
     pub fn digest(&self, cursor: Cursor) -> Option<u64> {
         self.lanes.values().filter(|lane| lane.cursor == cursor).find_map(|lane| lane.digest)

@@ -63,7 +63,8 @@ impl Reader {
 
         // Waiting for the origin must not count toward the idle timeout.
         let Some(lanes) = &self.lanes else { return Ok(SourcePoll::More) };
-        let Some(cursor) = lanes.cursor(&session.scan) else { return Ok(SourcePoll::Finished) };
+        let is_needed = |cursor: &_| session.end.as_ref().is_none_or(|end| !end.are_before(*cursor));
+        let Some(cursor) = lanes.cursor(&session.scan).filter(is_needed) else { return Ok(SourcePoll::Finished) };
         self.share = Share::load(session, lanes, cursor, &mut self.next_split_id)?;
         Ok(if self.share.is_some() { SourcePoll::More } else { SourcePoll::Idle })
     }

@@ -10,6 +10,7 @@ use tiderace_connect::connect::{ConnectorStatus, JobRun};
 use super::lock;
 use super::log::Log;
 use super::origin::Origin;
+use super::position::Lanes;
 use super::progress::Progress;
 use super::scan::Scan;
 use crate::read::EqualityCache;
@@ -27,6 +28,8 @@ pub struct Session {
     /// `None` in a batch query or a lookup.
     pub run: Option<JobRun>,
     pub origin: OnceLock<Origin>,
+    /// In a replay, all lanes of the job as of its checkpoint.
+    pub end: Option<Arc<Lanes>>,
     /// Locked during I/O.
     pub log: Mutex<Log>,
     pub equality: EqualityCache,
@@ -38,13 +41,14 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(scan: &Arc<Scan>, run: Option<&JobRun>, is_resumable: bool) -> Arc<Self> {
+    pub fn new(scan: &Arc<Scan>, run: Option<&JobRun>, is_resumable: bool, end: Option<Arc<Lanes>>) -> Arc<Self> {
         let progress = Progress::new(run.map_or(0, |run| run.cores));
         Arc::new(Self {
             scan: scan.clone(),
             run: run.cloned(),
-            origin: OnceLock::new(),
-            log: Mutex::new(Log::new(is_resumable)),
+            origin: end.as_ref().map_or_else(OnceLock::new, |end| end.origin.clone().into()),
+            log: Mutex::new(Log::new(is_resumable || end.is_some())),
+            end,
             equality: EqualityCache::default(),
             progress: Mutex::new(progress.clone()),
             unread_rows: AtomicU64::new(0),

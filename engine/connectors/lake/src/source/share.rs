@@ -21,6 +21,8 @@ struct Unread {
     id: SplitId,
     split: Split,
     start: u64,
+    /// The position at which a replay leaves it.
+    end: u64,
 }
 
 pub struct Share {
@@ -43,7 +45,9 @@ impl Share {
 
         let id = |number: u32| next_id.wrapping_add(number) % FLOOR.0;
         let unread = lanes.unread(scan, cursor, &step)?.into_iter();
-        let mut queue = Vec::from_iter(unread.map(|(split, start)| Unread { id: SplitId(id(split.number)), split, start }));
+        let end = |split: &Split| session.end.as_ref().map_or(u64::MAX, |end| end.end_of(cursor, split));
+        let unread = unread.map(|(split, start)| Unread { id: SplitId(id(split.number)), end: end(&split), split, start });
+        let mut queue = Vec::from_iter(unread.filter(|unread| unread.start < unread.end));
         *next_id = id(step.splits.last().map_or(0, |split| split.number + 1));
         queue.sort_by_key(|unread| unread.split.least_us);
         session.unread_rows.fetch_add(queue.iter().map(|unread| estimated_rows(&unread.split)).sum(), Ordering::Relaxed);
@@ -76,7 +80,7 @@ impl Share {
 
     /// Delivers one batch, or finishes a split and returns its size.
     pub fn read(&mut self, session: &Session, lanes: &mut Lanes, out: &mut Vec<SourceEvent>) -> Result<u64> {
-        let Some(Unread { id, split, start }) = self.queue.front() else { return Ok(0) };
+        let Some(Unread { id, split, start, end }) = self.queue.front() else { return Ok(0) };
         let reader = match &mut self.reader {
             Some(reader) => reader,
             unopened => {
@@ -85,7 +89,8 @@ impl Share {
             }
         };
 
-        let Some(rows) = reader.next().transpose()? else {
+        let next = if reader.next_position() < *end { reader.next().transpose()? } else { None };
+        let Some(rows) = next.map(|rows| before(&rows, *end)) else {
             let bytes = split.bytes.end - split.bytes.start;
             lanes.advance(&self.step, split, None, None);
             session.unread_rows.fetch_sub(estimated_rows(split), Ordering::Relaxed);
@@ -105,6 +110,11 @@ impl Share {
         out.extend((!rows.positions.is_empty()).then_some(SourceEvent::Rows(batch)));
         Ok(0)
     }
+}
+
+fn before(FileRows { rows, positions }: &FileRows, end: u64) -> FileRows {
+    let count = positions.values().partition_point(|position| *position < end);
+    FileRows { rows: rows.slice(0, count), positions: positions.slice(0, count) }
 }
 
 fn in_declared_types(scan: &Scan, id: SplitId, split: &Split, FileRows { rows, positions }: &FileRows) -> Result<SourceBatch> {

@@ -275,7 +275,7 @@ impl Ledger {
             keeps_other_rows && !evolution::has_written(&self.settings, run)? && self.target.has_row(connection, None)?;
 
         // Without an owner, the user may lack the commit table.
-        let record = self.owner.as_ref().map(|_| CommitRecord::new(commit_table, "", &table.to_string(), "writer"));
+        let record = self.owner.as_ref().map(|_| CommitRecord::of_writer(commit_table, table));
         let writer = record.as_ref().map_or(Ok(None), |record| record.lock(connection))?.map(SoleWriter::from_numbers);
         let found = FoundTarget { sink: name, target: &format!("table {}", self.target.name), is_filled, writer };
         let Some((record, new)) = record.zip(found.review(run)) else { return Ok(()) };

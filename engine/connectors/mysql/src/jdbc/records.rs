@@ -50,6 +50,11 @@ impl CommitRecord {
         Self { table: table.to_string(), id: [job, name, kind].map(literal).join(", ") }
     }
 
+    /// The record of the job that writes `target`.
+    pub fn of_writer(table: &TableName, target: &TableName) -> Self {
+        Self::new(table, "", &target.to_string(), "writer")
+    }
+
     /// Reads it without waiting for a lock.
     pub fn peek<T: FromStr, const N: usize>(&self, connection: &mut Connection) -> Attempt<Option<[T; N]>> {
         self.read(connection, "")

@@ -11,6 +11,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::copy::CopyOptions;
+use tiderace_connect::connect::earlier_rows::{OwnedTarget, Owner, SoleWriter};
 use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
@@ -22,7 +23,7 @@ use tiderace_connect::connect::{
 
 use super::changes::{Batch, Change, Layout};
 use super::ledger::{Ledger, Published};
-use super::records;
+use super::records::{self, CommitRecord};
 use super::session::Session;
 use super::target::Target;
 use super::url::{Address, TableName};
@@ -136,6 +137,7 @@ impl PlannedSink for Sink {
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.owned_target = Some(self);
         capabilities.may_start_offline = true;
         capabilities.forces_partial_commits = self.settings.delivery.allows_partial_commits;
         capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
@@ -251,6 +253,19 @@ impl TwoPhaseCommit for Sink {
 
     fn has_foreign_keys(&self) -> bool {
         self.ledger().is_some_and(|ledger| !ledger.target.parents.is_empty())
+    }
+}
+
+impl OwnedTarget for Sink {
+    fn owner(&self, job: &str) -> Result<Owner> {
+        let Settings { address, table, commit_table, .. } = &*self.settings;
+        Session::of(&JobRun::default(), &address.server).persist(0, |connection| {
+            let has_rows = records::exists(connection, table)?
+                && !connection.rows::<1>(&format!("SELECT 1 FROM {table} LIMIT 1"))?.is_empty();
+            let record = records::exists(connection, commit_table)?.then(|| CommitRecord::of_writer(commit_table, table));
+            let writer = record.map_or(Ok(None), |record| record.peek(connection))?;
+            Ok(Owner::of(has_rows, writer.map(SoleWriter::from_numbers), job))
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::copy::CopyOptions;
+use tiderace_connect::connect::earlier_rows::{OwnedTarget, Owner};
 use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::offline::{self, OfflineOutbox, OpenWriter};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
@@ -30,7 +31,7 @@ use super::link::Link;
 use super::ordered::{self, Stages};
 use super::receipts::Receipts;
 use super::refusals::Handling;
-use super::stamps::{Stamps, has_rows};
+use super::stamps::{Stamps, has_rows, may_have_rows};
 use super::{evolution, sole_writer};
 use crate::catalog::full_name;
 use crate::connection::Connection;
@@ -357,6 +358,7 @@ impl PlannedSink for JdbcSink {
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
+        capabilities.owned_target = Some(self);
         capabilities.may_start_offline = true;
         capabilities.forces_partial_commits = self.settings.delivery.allows_partial_commits;
         capabilities.may_be_paused = self.settings.copy.as_ref().is_some_and(|copy| copy.pauses_when_refused());
@@ -532,6 +534,19 @@ impl OfflineOutbox for JdbcSink {
                 rejected: Vec::new(),
             }))
         })))
+    }
+}
+
+impl OwnedTarget for JdbcSink {
+    fn owner(&self, job: &str) -> Result<Owner> {
+        let settings = &self.settings;
+        let found = Link::new(settings, Arc::new(|| false)).take().and_then(|mut connection| {
+            let Some(table) = evolution::find(&mut connection, &settings.table)? else { return Ok(Owner::ThisJob) };
+            // A role that may not read the table can't tell that it is empty.
+            let may_have_rows = may_have_rows(&mut connection, &table)?;
+            Ok(Owner::of(may_have_rows, sole_writer::read(&mut connection, &table)?, job))
+        });
+        found.map_err(|fault| fault.diagnose(&settings.server, Code::SinkUnavailable))
     }
 }
 

@@ -8,20 +8,29 @@ use super::stamps::TABLE;
 use crate::connection::{Connection, literal, parsed, refusal};
 use crate::fault::PgResult;
 
+fn key_of(target: &str) -> String {
+    format!("'', {}, 0", literal(target))
+}
+
+pub fn read(connection: &mut Connection, target: &str) -> PgResult<Option<SoleWriter>> {
+    let table = table_beside(connection, target, TABLE)?;
+    if !may_read(connection, &table)? {
+        return Ok(None);
+    }
+
+    let query = format!("SELECT stamp[1], stamp[2] FROM {table} WHERE (job, target, worker) = ({})", key_of(target));
+    let Some([query, job]) = connection.rows(&query)?.pop() else { return Ok(None) };
+    Ok(Some(SoleWriter::from_numbers([parsed(&query)?, parsed(&job)?])))
+}
+
 /// See [`FoundTarget::review`]. A role that may not keep the record goes on without it.
 pub fn review(connection: &mut Connection, run: &JobRun, sink: &str, target: &str, is_filled: bool) -> PgResult<()> {
-    let table = table_beside(connection, target, TABLE)?;
-    let id = format!("'', {}, 0", literal(target));
-    let query = format!("SELECT stamp[1], stamp[2] FROM {table} WHERE (job, target, worker) = ({id})");
-    let writer = match may_read(connection, &table)?.then(|| connection.rows(&query)).transpose()?.and_then(|mut rows| rows.pop())
-    {
-        Some([query, job]) => Some(SoleWriter::from_numbers([parsed(&query)?, parsed(&job)?])),
-        None => None,
-    };
-
+    let writer = read(connection, target)?;
     let Some(new) = FoundTarget { sink, target: &format!("table {target}"), is_filled, writer }.review(run) else {
         return Ok(());
     };
+    let table = table_beside(connection, target, TABLE)?;
+    let id = key_of(target);
     let array = |writer: SoleWriter| format!("ARRAY{:?}::bigint[]", writer.numbers());
     let [new, none] = [new, SoleWriter::NONE].map(array);
     let old = writer.map_or_else(|| "NULL".to_owned(), array);

@@ -111,7 +111,9 @@ pub struct SourceStage {
     epoch: Epoch,
     time_us: i64,
     watermark: Watermark,
-    /// Whether that mark was flagged as idle.
+    /// See [`SourceCapabilities::watermark_max_us`](crate::connect::SourceCapabilities::watermark_max_us).
+    watermark_max: Watermark,
+    /// Whether the last mark was flagged as idle.
     is_idle: bool,
     /// Whether the reader ends epochs instead of the schedule, and the current epoch's end once it is reported.
     keeps_time: bool,
@@ -232,6 +234,7 @@ impl SourceStage {
             steps,
             awaits_end: pace == Pace::NoInput,
             watermark,
+            watermark_max: capabilities.watermark_max_us.map_or(Watermark::MAX, Watermark),
             keeps_time,
             is_idle: false,
             reported_end_us: None,
@@ -685,8 +688,8 @@ impl SourceStage {
             watermark = if self.ending == Some(Ending::Finished) { Watermark::MAX } else { Watermark::MIN };
         }
 
-        let mark =
-            EpochMark { epoch: self.epoch, time_us, watermark: watermark.max(self.watermark), last: self.ending.is_some() };
+        let watermark = watermark.min(self.watermark_max).max(self.watermark);
+        let mark = EpochMark { epoch: self.epoch, time_us, watermark, last: self.ending.is_some() };
         if let Some(drift) = &self.drift {
             drift.publish((!idle && self.ending.is_none()).then_some(mark.watermark));
         }

@@ -64,6 +64,8 @@ pub struct KnownFiles {
     reported: Option<Rest>,
     /// At the last sweep: the time of the newest file, and the old names that were missing.
     swept: (i64, HashSet<u64>),
+    /// Whether a sweep has ever forgotten a file.
+    has_swept: bool,
 }
 
 /// The part of a position that isn't stored in pieces.
@@ -79,6 +81,8 @@ struct Rest {
     /// For each number of cores that the job has had, the horizon of each. It holds for the names that belonged to that core.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier_horizons_us: Vec<Vec<i64>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_swept: bool,
 }
 
 fn never() -> i64 {
@@ -108,6 +112,7 @@ impl KnownFiles {
             earlier_horizons_us: Vec::new(),
             reported: None,
             swept: (i64::MIN, HashSet::new()),
+            has_swept: false,
         }
     }
 
@@ -128,6 +133,21 @@ impl KnownFiles {
     /// Whether this reader has taken the file with this name hash.
     pub fn has_taken(&self, name: u64) -> bool {
         self.names.contains(&name)
+    }
+
+    /// Whether all files that this reader has ever taken have one of these name hashes.
+    pub fn has_only(&self, present: &HashSet<u64>) -> bool {
+        !self.has_swept
+            && self.next_horizon_us == i64::MIN
+            && self.earlier_horizons_us.is_empty()
+            && self.names.is_subset(present)
+    }
+
+    /// Whether a file that was taken is known to have other metadata now.
+    pub fn has_changed(&self, file: &FileInfo) -> bool {
+        let name = name_of(&file.path);
+        let is_same = file.identity.is_none_or(|identity| self.renames.contains_key(&identity));
+        !is_same && self.renames.values().any(|known| *known == name)
     }
 
     /// Whether a file can be skipped.
@@ -214,6 +234,7 @@ impl KnownFiles {
 
         let (before_us, mut removed) = std::mem::replace(&mut self.swept, (newest_us, missing));
         removed.retain(|name| newest_us > before_us && self.swept.1.contains(name));
+        self.has_swept |= !removed.is_empty();
         self.forget(&removed);
         self.renames.retain(|_, name| !removed.contains(name));
         self.rename_pieces.remove(|[_, name]| removed.contains(name));
@@ -229,7 +250,13 @@ impl KnownFiles {
         self.name_pieces.drain_changes(changed);
         self.rename_pieces.drain_changes(changed);
         let earlier_horizons_us = self.earlier_horizons_us.clone();
-        let rest = Rest { next_id, horizon_us: self.horizon_us, is_ordered: self.is_ordered, earlier_horizons_us };
+        let rest = Rest {
+            next_id,
+            horizon_us: self.horizon_us,
+            is_ordered: self.is_ordered,
+            earlier_horizons_us,
+            has_swept: self.has_swept,
+        };
         if self.reported.as_ref() != Some(&rest) {
             changed.push((REST, serde_json::to_value(&rest).unwrap_or(Value::Null)));
             self.reported = Some(rest);
@@ -267,6 +294,7 @@ impl KnownFiles {
         known.rename_pieces.resume(position).ok_or_else(invalid_position)?;
         known.names = known.name_pieces.items().map(|[name]| *name).collect();
         known.renames = known.rename_pieces.items().map(|[identity, name]| (*identity, *name)).collect();
+        known.has_swept = rest.has_swept;
         known.horizon_us = rest.horizon_us;
         known.next_horizon_us = rest.horizon_us;
         known.earlier_horizons_us.clone_from(&rest.earlier_horizons_us);
@@ -283,10 +311,12 @@ impl KnownFiles {
         let mut renames = Vec::new();
         let mut horizons_us = Vec::new();
         let mut earlier_horizons_us = Vec::new();
+        let mut has_swept = false;
 
         for (core, position) in positions.iter().enumerate() {
             let (mut old, _) = Self::resume(position, init(core, positions.len()))?;
             old.follow_renames(files);
+            has_swept |= old.has_swept;
             names.extend(old.name_pieces.with_times());
             // Only the owner of a name knows whether its file was taken.
             let is_taken = |[identity, name]: &[u64; 2]| old.names.contains(name) && old.renames.get(identity) == Some(name);
@@ -323,14 +353,14 @@ impl KnownFiles {
             for &(us, item) in &renames[renames.len().saturating_sub(RENAMES_MAX)..] {
                 known.rename_pieces.push(item, us);
             }
-            Self { earlier_horizons_us: earlier_horizons_us.clone(), ..known }
+            Self { earlier_horizons_us: earlier_horizons_us.clone(), has_swept, ..known }
         };
         Ok((0..cores).map(deal).collect())
     }
 
     /// Notes renames as the next scans would, but takes no new file. Cores scan at different times, so at a checkpoint one may have
     /// forgotten a file's old name before another has learned the new one.
-    fn follow_renames(&mut self, files: &[FileInfo]) {
+    pub fn follow_renames(&mut self, files: &[FileInfo]) {
         let named: Vec<(u64, &FileInfo)> = files.iter().map(|file| (name_of(&file.path), file)).collect();
         let present: HashSet<(u64, Option<u64>)> = named.iter().map(|(name, file)| (*name, file.identity)).collect();
 

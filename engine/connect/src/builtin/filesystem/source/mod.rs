@@ -12,6 +12,7 @@ mod lull;
 mod position;
 mod reader;
 mod ready;
+mod replay;
 mod rescale;
 mod sharing;
 mod watch;
@@ -29,7 +30,7 @@ use self::columns::{ColumnOrigin, metadata_origin};
 use self::faulty::FaultyFiles;
 use self::known::KnownFiles;
 use self::lull::Lull;
-use self::position::{Positions, Traits};
+use self::position::{Positions, Skip, Traits};
 use self::reader::Reader;
 use self::sharing::{Mailbox, Verifier};
 use self::watch::Watch;
@@ -38,6 +39,7 @@ use super::failure::{Damage, Failure, unreadable};
 use super::listing::{FileInfo, Pattern, stat_file};
 use super::{ALLOW_SHORTER, parquet, partition};
 use crate::connect::lookup::Snapshot;
+use crate::connect::replay::Replayable;
 use crate::connect::{
     ConnectorStatus, CoreInit, JobRun, KnownInput, LookupSource, PeerMessages, PlannedSource, Position, Pushdown, Resumable,
     SourceCapabilities, SourceReader, SourceRef, TableSpec,
@@ -85,6 +87,8 @@ struct Shared {
     default_name: String,
     /// Listed once, by the first caller, so that all cores divide the same files.
     splits: OnceLock<Result<Vec<Split>>>,
+    /// In a replay, the splits that end early.
+    ends: Arc<HashMap<SplitId, Skip>>,
 }
 
 /// A part of the input that is read in order.
@@ -165,6 +169,7 @@ impl FileSource {
             allows_shorter_files: options.bool(ALLOW_SHORTER)?.unwrap_or(false),
             default_name: options.text("partition.default-name").unwrap_or(partition::DEFAULT_NAME).to_owned(),
             splits: OnceLock::new(),
+            ends: Arc::default(),
         };
 
         // Reject columns that the format doesn't support at planning time, not when the first file is opened.
@@ -373,6 +378,7 @@ impl PlannedSource for FileSource {
         capabilities.pushdown = Some(self);
         capabilities.lookups = Some(self);
         capabilities.known_input = Some(self);
+        capabilities.replayable = Some(self);
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
@@ -403,13 +409,12 @@ impl PlannedSource for FileSource {
         let watch = self.shared.monitor_interval.map(|interval| Watch::new(interval, init, known(), splits, self.verifier(init)));
         let watch = watch.map(|watch| self.following(watch));
 
-        Ok(Box::new(Reader::new(
-            Arc::clone(&self.shared),
-            Positions::new(&queue, self.shared.traits()),
-            queue,
-            watch,
-            self.faulty(),
-        )))
+        let mut positions = Positions::new(&queue, self.shared.traits());
+        positions.listing = (self.is_bounded() && init.core.0 == 0).then(|| assignment::digest(splits));
+        for (id, end) in &*self.shared.ends {
+            *positions.skip(*id) = *end;
+        }
+        Ok(Box::new(Reader::new(Arc::clone(&self.shared), positions, queue, watch, self.faulty())))
     }
 
     fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
@@ -429,6 +434,12 @@ impl Resumable for FileSource {
 
     fn check_positions(&self, positions: &[Position], _is_new_job: bool) -> Result<()> {
         positions.iter().try_for_each(|position| self.shared.resume(position, None).map(drop))
+    }
+}
+
+impl Replayable for FileSource {
+    fn until(&self, positions: &[Position]) -> Result<SourceRef> {
+        replay::until(&self.shared, positions).map(Self::from_shared)
     }
 }
 

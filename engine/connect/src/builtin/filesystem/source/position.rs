@@ -29,6 +29,9 @@ use crate::format::Decoded;
 use crate::ids::SplitId;
 use crate::s3::failure_in;
 
+/// The entry of a bounded table's position with the digest of the splits that its job began with.
+pub const LISTING: u64 = u64::MAX - 2;
+
 /// A hash of the start of a file's uncompressed content. It keeps a position from being applied to another file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
@@ -126,6 +129,8 @@ pub struct Skip {
     line: i64,
     /// If set, all earlier lines are skipped, and `since` counts only within this one.
     last_line: Option<u64>,
+    /// Only these records are delivered, and the others skipped.
+    is_inverse: bool,
 }
 
 impl Skip {
@@ -134,8 +139,34 @@ impl Skip {
         !self.old.is_none()
     }
 
-    /// Drops already delivered records from `decoded`, and decrements the counts.
+    /// Whether anything was delivered.
+    pub fn has_records(&self) -> bool {
+        self.has_old_counts() || !self.since.is_none() || self.last_line.is_some()
+    }
+
+    /// Skips all that was not delivered.
+    pub fn inverse(&self) -> Self {
+        Self { is_inverse: true, ..*self }
+    }
+
+    /// Drops the skipped records from `decoded`, and decrements the counts.
     pub fn apply(&mut self, mut decoded: Decoded) -> Decoded {
+        if !self.is_inverse {
+            return self.drop_delivered(decoded);
+        }
+
+        let Decoded { rows, weights, lines, rejected } = &mut decoded;
+        let copy = Decoded { rows: rows.clone(), weights: weights.clone(), lines: lines.clone(), rejected: rejected.clone() };
+        let rest = self.drop_delivered(copy);
+        let count = rows.num_rows() - rest.rows.num_rows();
+        *rows = rows.slice(0, count);
+        *weights = weights.slice(0, count);
+        lines.truncate(count);
+        rejected.truncate(rejected.len() - rest.rejected.len());
+        decoded
+    }
+
+    fn drop_delivered(&mut self, mut decoded: Decoded) -> Decoded {
         if let Some(last) = self.last_line {
             let (rows, rejected) = count_before(&decoded.lines, &decoded.rejected, last);
             drop_first(&mut decoded, rows, rejected);
@@ -400,6 +431,8 @@ pub struct Positions {
     again: HashMap<SplitId, Skip>,
     /// Bounded by the number of splits, even if never drained.
     changed: BTreeSet<SplitId>,
+    /// See [`LISTING`]; until it is reported.
+    pub listing: Option<u64>,
     traits: Traits,
 }
 
@@ -503,6 +536,7 @@ impl Positions {
 
     /// The changes since the last call.
     pub fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
+        changed.extend(self.listing.take().map(|digest| (LISTING, digest.into())));
         for id in std::mem::take(&mut self.changed) {
             let entry = self.of.get(&id).map_or(Value::Null, |entry| serde_json::to_value(entry).unwrap_or(Value::Null));
             changed.push((u64::from(id.0), entry));

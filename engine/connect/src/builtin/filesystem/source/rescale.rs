@@ -1,6 +1,7 @@
 //! Deals the positions of a previous run's cores to another number of cores.
 
 use super::known::KnownFiles;
+use super::position::LISTING;
 use super::{Shared, Split};
 use crate::connect::Position;
 use crate::error::Result;
@@ -26,6 +27,7 @@ pub(super) fn redistribute(shared: &Shared, positions: &[Position], cores: usize
         dealt[core].insert(number, entry.clone());
     }
 
+    dealt[0].extend(positions.iter().find_map(|position| Some((LISTING, position.get(&LISTING)?.clone()))));
     if shared.monitor_interval.is_some() {
         let known = KnownFiles::redistribute(positions, &shared.pattern.list()?, cores, shared.is_changelog())?;
         for (core, (position, mut known)) in dealt.iter_mut().zip(known).enumerate() {

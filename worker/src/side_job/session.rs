@@ -1,16 +1,16 @@
-//! What all steps of a verification share: its inputs, its messages, and waits that a signal ends.
+//! What all steps of a command with side jobs share: its inputs, its messages, and waits that a signal ends.
 
 use std::cell::Cell;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use tiderace_crds::MemorySize;
 use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::runtime::restore::Shape;
 use tiderace_node::job::machine;
 use tiderace_node::job::planning::{Demand, Given};
 use tiderace_node::job_file::JobFile;
 
-use super::VerifyArgs;
-use crate::job::given;
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::output::progress::{bytes, duration};
@@ -23,10 +23,9 @@ const SLEEP_STEP: Duration = Duration::from_millis(50);
 /// How long a read may deliver nothing.
 const STALL_TIME_MAX: Duration = Duration::from_secs(300);
 
-pub(super) struct Session<'a> {
+pub(crate) struct Session<'a> {
     pub console: &'a Console,
     pub file: &'a JobFile,
-    pub arguments: &'a VerifyArgs,
     pub given: Given,
     pub cores: usize,
     memory_bytes: usize,
@@ -37,21 +36,26 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub fn start(console: &'a Console, file: &'a JobFile, arguments: &'a VerifyArgs) -> Result<Self> {
-        let given = given::to_run(&arguments.job, file)?;
+    /// `asked_cores` and `memory` are the user's flags.
+    pub fn start(
+        console: &'a Console,
+        file: &'a JobFile,
+        given: Given,
+        asked_cores: Option<u16>,
+        memory: Option<&MemorySize>,
+    ) -> Result<Self> {
         let available = || machine::memory_available_bytes().map_or(u64::MAX, |bytes| bytes / 2).min(MEMORY_BYTES_DEFAULT);
-        let memory_bytes = arguments.memory.as_ref().map_or_else(available, tiderace_crds::MemorySize::bytes);
-        let cores = Demand::decide(file, arguments.job.cores, machine::cores_available())?.cores;
+        let memory_bytes = memory.map_or_else(available, MemorySize::bytes);
+        let cores = Demand::decide(file, asked_cores, machine::cores_available())?.cores;
         let affordable = usize::try_from(memory_bytes / MEMORY_BYTES_MIN).unwrap_or(usize::MAX);
-        if affordable < arguments.job.cores.map_or(1, usize::from) {
-            let message = format!("a verification needs at least {} of memory for each core", bytes(MEMORY_BYTES_MIN));
+        if affordable < asked_cores.map_or(1, usize::from) {
+            let message = format!("a comparison needs at least {} of memory for each core", bytes(MEMORY_BYTES_MIN));
             return Err(Diagnostic::new(Code::InvalidConfig, message).hint("raise --memory"));
         }
 
         Ok(Self {
             console,
             file,
-            arguments,
             events: Events::collect(given.secrets.clone()),
             given,
             cores: cores.min(affordable),
@@ -60,6 +64,11 @@ impl<'a> Session<'a> {
             signal: Cell::new(None),
             progress_shown: Cell::new(Instant::now()),
         })
+    }
+
+    /// Where a side job runs whose plan is not that of a checkpoint.
+    pub fn shape(&self) -> Shape {
+        Shape::new(1, self.cores, self.file.max_parallelism)
     }
 
     /// For the state of operators. Connectors take a third as much for their buffers.
@@ -111,7 +120,7 @@ impl<'a> Session<'a> {
 }
 
 /// Notices a read that has stopped.
-pub(super) struct Stall {
+pub(crate) struct Stall {
     count: u64,
     since: Instant,
 }
@@ -128,13 +137,13 @@ impl Stall {
             self.since = Instant::now();
         } else if self.since.elapsed() >= STALL_TIME_MAX {
             let message = format!("no rows have come from {what} for {}", duration(STALL_TIME_MAX));
-            return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("check the server, and verify again"));
+            return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("check the server, and try again"));
         }
         Ok(())
     }
 }
 
-pub(super) fn temporary_failed(error: std::io::Error) -> Diagnostic {
+pub(crate) fn temporary_failed(error: std::io::Error) -> Diagnostic {
     Diagnostic::new(Code::WorkDirectory, format!("cannot use a temporary file: {error}"))
         .hint("set TMPDIR to a writable directory with enough room")
 }

@@ -3,14 +3,16 @@
 use arrow::datatypes::SchemaRef;
 use tiderace_engine::connect::key_selection::KeySelection;
 use tiderace_engine::connect::{Options, SourceRef, UNCHANGED};
+use tiderace_engine::error::Diagnostic;
+use tiderace_engine::runtime::graph::SourceSpec;
 
-use super::job::Declaration;
+use super::planned::Declaration;
 
 const STARTUP_MODE: &str = "scan.startup.mode";
 /// The options by which a lake source follows commits, and those by which it leaves some out.
-pub(super) const LAKE_STREAMING: &[&str] =
+pub(crate) const LAKE_STREAMING: &[&str] =
     &["streaming", "monitor-interval", "starting-strategy", "mode", "updateCheckIntervalMillis", "scan.changelog"];
-pub(super) const LAKE_SKIPPING: &[&str] = &[
+pub(crate) const LAKE_SKIPPING: &[&str] = &[
     "startingVersion",
     "startingTimestamp",
     "start-snapshot-id",
@@ -21,22 +23,22 @@ pub(super) const LAKE_SKIPPING: &[&str] = &[
     "streaming-skip-overwrite-snapshots",
 ];
 
-pub(super) fn is_capture(table: &Declaration) -> bool {
+pub(crate) fn is_capture(table: &Declaration) -> bool {
     table.connector_name().ends_with("-cdc")
 }
 
 /// Whether it can be asked for the rows of some keys.
-pub(super) fn selects_keys(table: &Declaration) -> bool {
+pub(crate) fn selects_keys(table: &Declaration) -> bool {
     matches!(table.connector_name(), "jdbc" | "mysql-cdc" | "postgres-cdc")
 }
 
 /// `table` must end by itself.
-pub(super) fn with_keys(table: Declaration, keys: KeySelection) -> Declaration {
+pub(crate) fn with_keys(table: Declaration, keys: KeySelection) -> Declaration {
     Declaration { options: table.options.with_selected_keys(keys), ..table }
 }
 
 /// Whether it is told to start within a log, so that the target may have rows from before.
-pub(super) fn starts_midstream(table: &Declaration) -> bool {
+pub(crate) fn starts_midstream(table: &Declaration) -> bool {
     let complete: &[&str] = if is_capture(table) { &["initial", "snapshot"] } else { &["earliest-offset", "group-offsets"] };
     !is_one_of(&table.options, STARTUP_MODE, complete)
 }
@@ -47,7 +49,7 @@ fn is_one_of(options: &Options, key: &str, values: &[&str]) -> bool {
 }
 
 /// How the current rows of `source` are read: by the source itself (`None`), or by another one. The error says why they can't be.
-pub(super) fn read_once(table: &Declaration, source: &SourceRef) -> Result<Option<Declaration>, String> {
+pub(crate) fn read_once(table: &Declaration, source: &SourceRef) -> Result<Option<Declaration>, String> {
     let name = &table.name;
     let options = table.options.clone();
     let is_bounded = source.capabilities().is_bounded;
@@ -66,6 +68,18 @@ pub(super) fn read_once(table: &Declaration, source: &SourceRef) -> Result<Optio
         connector => return Err(format!("`{name}` ({connector}) may no longer have the rows that the job has read")),
     };
     Ok(Some(with_schema(Declaration { options, ..table.clone() }, source.planned().schema())))
+}
+
+/// Has `spec` deliver its rows once, from `bounded` if that is set.
+pub(crate) fn end(spec: &mut SourceSpec, bounded: Option<Declaration>) -> Result<(), Diagnostic> {
+    if let Some(bounded) = bounded {
+        spec.source = bounded.into_source()?;
+    }
+    // One table's snapshot must not wait for the event time of another.
+    if let Some(watermark) = &mut spec.watermark {
+        watermark.max_drift = None;
+    }
+    Ok(())
 }
 
 /// The planner may have added a hidden column.

@@ -16,7 +16,7 @@ const READ_BYTES_MAX: usize = 256 << 10;
 
 /// Records of `N` numbers in a file without a name, which is created for the first one.
 #[derive(Default)]
-pub(super) struct Spool<const N: usize> {
+pub(crate) struct Spool<const N: usize> {
     file: Option<BufWriter<File>>,
     len: u64,
 }
@@ -47,7 +47,7 @@ impl<const N: usize> Spool<N> {
 }
 
 /// Reads a range of a [`Spool`].
-pub(super) struct Records<'a, const N: usize> {
+pub(crate) struct Records<'a, const N: usize> {
     file: Option<&'a File>,
     unread: Range<u64>,
     records_max: u64,
@@ -73,10 +73,10 @@ impl<const N: usize> Records<'_, N> {
     }
 }
 
-pub(super) type SortRecord = [u64; 4];
+pub(crate) type SortRecord = [u64; 4];
 
 /// Sorts any number of records within a memory limit.
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     records: Vec<SortRecord>,
     records_max: usize,
     spool: Spool<4>,
