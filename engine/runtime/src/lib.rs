@@ -19,8 +19,8 @@
 //! | `control`, `exchange`, `cluster`, `feed` | between threads and workers: stops and failures, rows and marks, the log, the changes of served views |
 //! | `checkpoint` | persistent state |
 //! | `cores` | the loop of one core, with its sources and sinks |
-//! | `restore` | brings stored state into the plan and shape of the next run |
 //! | `job` | starts, watches and ends a job |
+//! | `restore` | brings stored state into the plan and shape of the next run |
 //! | `legacy` | released types and entry points, converted to those of today |
 //! | `runtime` | public paths |
 //!

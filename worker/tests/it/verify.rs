@@ -325,7 +325,8 @@ fn a_result_that_cannot_be_recomputed_comes_from_the_checkpoint_and_has_metrics(
 
     let lines = verify(&site, "--checkpoint-dir state", 0);
     assert_eq!(summary(&lines), ["counts equal 0 0 0", "copies skipped 0 0 0"]);
-    assert!(lines[1]["reason"].as_str().unwrap().ends_with("no state lists the rows of `ids`"), "{lines:?}");
+    assert!(lines[1]["reason"].as_str().unwrap().contains("no state lists the rows of `ids`; name the table"), "{lines:?}");
+    assert_refused(&command(&site, &["verify", "job.sql", "copies", "--checkpoint-dir", "state"]), "TR-4016");
 
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let flags = format!("--every 100ms --wait 10ms --listen-address 127.0.0.1 --metrics-port {port}");

@@ -189,7 +189,8 @@ impl RestorePlan {
         let refused: Vec<&OperatorVerdict> = own().filter(|one| one.verdict == Verdict::Refuse).collect();
         if let Some(first) = refused.first() {
             let message = format!("the checkpoint does not fit the edited job: {}", list(&refused));
-            let hint = if self.can_replay { REPLAY } else { first.hint.as_deref().unwrap_or(compare::SECOND_JOB) };
+            let hint = first.hint.as_deref().unwrap_or(compare::SECOND_JOB);
+            let hint = if self.can_replay { format!("{REPLAY}; or {hint}") } else { hint.to_owned() };
             return Err(Diagnostic::new(Code::CheckpointMismatch, message).at(first.statement).hint(hint));
         }
 

@@ -350,7 +350,7 @@ fn a_job_of_an_earlier_plan_version_resumes_and_stops_where_it_would_need_its_ro
 }
 
 #[test]
-fn an_edit_that_reads_another_column_needs_a_resync() {
+fn an_edit_that_reads_another_column_loads_the_view_again() {
     let first = Events::start(22_300);
     let folder = tempfile::tempdir().unwrap();
     let sql = |columns: &str| {
@@ -365,9 +365,6 @@ fn an_edit_that_reads_another_column_needs_a_resync() {
     second.await_rows("SET tiderace.read = committed; TABLE copied", &["1"]);
 
     drop(second);
-    let notes = failure(folder.path(), &sql("id, kind"));
-    assert!(notes.contains("it would lack the rows that were already read"), "{notes}");
-
-    let second = Served::start(folder.path(), &sql("id, kind"), &["--checkpoint-dir=c", "--set=resync.events=1"]);
+    let second = Served::start(folder.path(), &sql("id, kind"), &["--checkpoint-dir=c"]);
     second.await_rows("TABLE copied", &["1|a"]);
 }
