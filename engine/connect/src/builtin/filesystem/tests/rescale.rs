@@ -158,7 +158,7 @@ fn a_single_file_moves_to_the_core_on_which_the_runtime_expects_it() {
         run.cores = cores;
         runs.positions = source.redistribute(&runs.positions, cores, workers).unwrap();
         source.begin(&run).unwrap();
-        let reading = runs.positions.iter().position(|position| !position.is_empty()).unwrap();
+        let reading = runs.positions.iter().position(|position| position.contains_key(&0)).unwrap();
         assert_eq!(source.fixed_splits(cores), Some(vec![CoreId(reading as u16)]));
     }
 }
